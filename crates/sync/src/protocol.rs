@@ -52,6 +52,9 @@ pub struct PushRequest {
     /// Identifies the start of the device that made the edits, so that the copies of one data
     /// directory number their later edits independently.
     pub stream: i64,
+    /// A cursor up to which the device had all changes before it made the first edit.
+    #[serde(default)]
+    pub seen: Option<String>,
     pub layouts: Vec<Layout>,
     /// In ascending order of their IDs.
     pub edits: Vec<Edit>,

@@ -69,6 +69,14 @@ impl Connection {
         Connection::open(gateway, database, role, &[("cortex.multi_shard_reads", "allow")])
     }
 
+    /// Like `of_role`, in a read-only transaction that sees every acknowledged write.
+    pub async fn reader(gateway: &Arc<Gateway>, database: Oid, role: Oid) -> Result<Self, PgError> {
+        let mut connection = Connection::of_role(gateway, database, role)?;
+        connection.command("BEGIN READ ONLY").await?;
+        connection.session.ensure_transaction().reads_primary_copies = true;
+        Ok(connection)
+    }
+
     /// Opens a session of the first superuser, in which no trigger fires.
     pub fn own(gateway: &Arc<Gateway>, database: Oid) -> Result<Self, PgError> {
         Connection::open(gateway, database, SUPERUSER, &OWN_SETTINGS)

@@ -1,6 +1,6 @@
 //! Creates the tables of sync when a database first needs them, and stores conflicts.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use cortex_cluster::subscriptions::sync_tables_lock;
 use cortex_errors::{PgError, SqlState};
@@ -86,12 +86,14 @@ pub(super) async fn insert_conflicts(
     conflicts: &[Conflict],
 ) -> Result<(), PgError> {
     let (id, mut rows) = (device.id(), Vec::new());
+    let mut counts = HashMap::<_, u32>::new();
     for (it, number) in conflicts.iter().zip(first_number..) {
         let mut row = vec![value(&id), value(stream), value(it.edit), value(&it.kind)];
         row.extend([value(&device.name), value(role.0), value(number), value(it.edited_micros)]);
         row.extend([value(&it.table), Some(to_json(&it.key)?), Some(to_json(&it.lost)?)]);
         row.push(it.kept.as_ref().map(to_json).transpose()?);
-        row.extend([it.sqlstate.clone(), it.message.clone()]);
+        let part = counts.entry((it.edit, &it.kind)).and_modify(|it| *it += 1).or_default();
+        row.extend([it.sqlstate.clone(), it.message.clone(), value(part)]);
         rows.push(row);
     }
     own.insert("INSERT INTO cortex_sync.conflicts", &rows, "ON CONFLICT DO NOTHING").await
@@ -104,7 +106,8 @@ pub(super) async fn read_conflicts(
 ) -> Result<Vec<Conflict>, PgError> {
     let sql = "SELECT edit, edited_micros, kind, table_name, key, lost, kept, sqlstate, message \
                FROM cortex_sync.conflicts \
-               WHERE device = $1 AND stream = $2 AND edit BETWEEN $3 AND $4 AND role = $5";
+               WHERE device = $1 AND stream = $2 AND edit BETWEEN $3 AND $4 AND role = $5 \
+               ORDER BY edit, kind, part";
     let values = [value(device.id()), value(stream), value(first), value(last), value(role.0)];
     let conflict = |mut row: Vec<Option<String>>| {
         Ok(Conflict {

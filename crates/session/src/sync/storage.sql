@@ -30,7 +30,9 @@ CREATE UNLOGGED TABLE cortex_sync.conflicts (
     kept jsonb,
     sqlstate text,
     message text,
-    PRIMARY KEY (device, stream, edit, kind)
+    -- Counts the conflicts of one edit and kind. A delete has one for each unseen child row.
+    part integer,
+    PRIMARY KEY (device, stream, edit, kind, part)
 );
 
 -- The other tables are those of a device. `subscription` is the number in the slot name.

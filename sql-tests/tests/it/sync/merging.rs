@@ -1,6 +1,6 @@
 //! The merge rules, rejected transactions, and the kinds of tables and values.
 
-use std::{thread, time::Duration};
+use std::{sync::atomic::Ordering::SeqCst, thread, time::Duration};
 
 use anyhow::Result;
 
@@ -123,8 +123,9 @@ fn keyspaces_and_collections_sync_with_counters_and_indexes() -> Result<()> {
     for (client, member) in [(&mut cluster.sql, "city"), (&mut device.sql, "age")] {
         client.simple("USE k")?;
         client.simple(&format!(r#"PUT "user" {{"name": "Ann", "{member}": 1}}"#))?;
-        client
-            .simple(r#"/* a /* nested */ comment */ incr "hits" BY 2; IN k INCR "new"; PUT "set" 5"#)?;
+        client.simple(
+            r#"/* a /* nested */ comment */ incr "hits" BY 2; IN k INCR "new"; PUT "set" 5"#,
+        )?;
     }
     cluster.run(r#"PUT "blob" "other""#)?;
     device.run(
@@ -203,5 +204,53 @@ fn values_and_names_arrive_unchanged_under_any_settings() -> Result<()> {
     cluster.restart()?;
     assert_eq!(device.sync()?, "0|0|0");
     assert_eq!(device.run("SELECT warning FROM cortex.sync_status")?, "");
+    Ok(())
+}
+
+#[test]
+fn delete_lists_the_unseen_rows_of_its_foreign_key_actions() -> Result<()> {
+    let mut cluster = Cluster::start(
+        "CREATE ROLE ann LOGIN;
+        CREATE TABLE a (id bigint PRIMARY KEY);
+        CREATE TABLE b (id int PRIMARY KEY, a int REFERENCES a ON DELETE CASCADE, note text);
+        CREATE TABLE c (id int PRIMARY KEY, b int REFERENCES b ON DELETE SET NULL, memo text);
+        ALTER TABLE b ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY open ON b USING (note <> 'hidden');
+        GRANT SELECT, DELETE ON a, b TO ann;
+        GRANT SELECT (id, b) ON c TO ann;
+        INSERT INTO a VALUES (1), (2), (3), (4), (1::bigint << 40);
+        INSERT INTO b SELECT id, id / 10, 'seen' FROM unnest('{10,20,21,30,31}'::int[]) id;
+        CREATE PUBLICATION p FOR TABLE a, b, c WITH (sync = true)",
+    )?;
+    let mut device = cluster.device("ann")?;
+    device.run("DELETE FROM a WHERE id NOT IN (3, 4)")?;
+    cluster.run("INSERT INTO b VALUES (22, 2, 'new'), (23, 2, 'hidden'), (32, 3, 'stays')")?;
+    cluster.run("UPDATE b SET note = 'edited' WHERE id = 21")?;
+    cluster.run("INSERT INTO c VALUES (1, 20, 'hidden')")?;
+    // The repeated request returns all conflicts of the first one.
+    cluster.relay.n_to_lose.store(1, SeqCst);
+    fails(&mut device.sql, "SELECT * FROM cortex.sync('s')", "08006")?;
+    device.sync()?;
+    let sql =
+        "DELETE FROM cortex.sync_conflicts RETURNING kind, table_name, key ->> 'id', lost, kept";
+    let expected = [
+        r#"overwrote|public.b|21|{"a": "2", "id": "21", "note": "edited"}|"#,
+        r#"overwrote|public.b|22|{"a": "2", "id": "22", "note": "new"}|"#,
+        r#"overwrote|public.c|1|{"b": "20"}|{"b": null}"#,
+    ];
+    assert_eq!([device.run(sql)?, cluster.run(sql)?], [expected.join(";"), expected.join(";")]);
+
+    // Without the window, the cluster cannot tell which rows the device has seen.
+    device.run("DELETE FROM b WHERE id = 30; DELETE FROM a WHERE id = 3")?;
+    cluster.restart()?;
+    device.sync()?;
+    let sql = "DELETE FROM cortex.sync_conflicts RETURNING key ->> 'id'";
+    assert_eq!(device.run(sql)?, "31;32");
+
+    device.run("DELETE FROM a")?;
+    cluster.run("INSERT INTO b SELECT generate_series(1, 1001), 4, 'new'")?;
+    device.sync()?;
+    let sql = "SELECT table_name, count(*), count(message) FROM cortex.sync_conflicts GROUP BY 1";
+    assert_eq!(device.run(sql)?, "public.a|1|1;public.b|1000|0");
     Ok(())
 }

@@ -45,7 +45,22 @@ impl Round<'_> {
                 self.step(&table, work).await?;
             }
         }
-        self.pull_stale().await
+        self.pull_stale().await?;
+        self.note_seen().await
+    }
+
+    /// Stores the cursor that all further edits have seen.
+    async fn note_seen(&mut self) -> Result<(), PgError> {
+        if self.progress.seen == self.progress.cursor || !self.progress.work.is_empty() {
+            return Ok(());
+        }
+        let sql = "SELECT 1 FROM cortex_sync.queue WHERE subscription = $1 LIMIT 1";
+        // An uncommitted edit has seen the pulled rows too, because `store` waits for writers.
+        if !self.own.query(sql, std::slice::from_ref(&self.subscription)).await?.is_empty() {
+            return Ok(());
+        }
+        self.progress.seen.clone_from(&self.progress.cursor);
+        self.save_progress().await
     }
 
     async fn pull_changes(&mut self, mut waits: bool) -> Result<(), PgError> {

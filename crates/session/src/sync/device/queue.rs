@@ -172,6 +172,7 @@ impl Round<'_> {
             device: self.device.clone(),
             publications,
             stream: batch.first().map_or(0, |it| it.stream),
+            seen: self.progress.seen.clone(),
             layouts: used.iter().map(|it| self.layouts[it].clone()).collect(),
             edits: batch.iter().map(edit).collect(),
             sent_micros: now_micros(),

@@ -44,6 +44,9 @@ pub(super) struct Outcome {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Progress {
     pub cursor: Option<String>,
+    /// The cursor of the last round that ended with complete tables and an empty queue.
+    #[serde(default)]
+    pub seen: Option<String>,
     /// By table.
     pub work: BTreeMap<u32, Work>,
     /// The parts of the schema that the device could not create.

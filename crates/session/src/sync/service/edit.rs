@@ -28,6 +28,8 @@ use crate::{
 /// The table of a device's layout. Positions are those of a `Row`.
 pub(super) struct Target<'t> {
     layout: &'t Layout,
+    /// The position in `Offer::tables`.
+    pub table: usize,
     offered: &'t Offered,
     columns: Vec<&'t Column>,
     /// By the device's column number.
@@ -62,7 +64,7 @@ impl<'t> Target<'t> {
             let message = format!("the primary key of table \"{name}\" has changed");
             return Err(PgError::new(SqlState::INVALID_TABLE_DEFINITION, message));
         }
-        Ok(Target { layout, offered, columns, positions })
+        Ok(Target { layout, table: at, offered, columns, positions })
     }
 
     fn named(&self, values: impl IntoIterator<Item = (usize, Value)>) -> Named {

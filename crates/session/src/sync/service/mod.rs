@@ -1,8 +1,10 @@
 //! The cluster's side of sync: `cortex.sync_push` and `cortex.sync_pull`.
 //!
-//! `offer` resolves the publications for a role. `push` applies each `edit`, and commits through the
-//! `ledger`. `pull` reads the current rows of the keys that the `window` lists.
+//! `offer` resolves the publications for a role. `push` applies each `edit`, lists the rows of each
+//! `cascade`, and commits through the `ledger`.
+//! `pull` reads the current rows of the keys that the `window` lists.
 
+mod cascade;
 mod edit;
 mod ledger;
 mod offer;

@@ -24,6 +24,7 @@ use cortex_planner::{
 use cortex_shard_api::{
     Oid, ScalarExpr, SqlType, TypeMod,
     expr::columns_of,
+    ids::Lsn,
     value::{record, text::type_name},
 };
 use cortex_sync::{
@@ -144,6 +145,16 @@ impl Offer {
         }
         schema.version = format!("{:x}", hash_of(&schema)?);
         Ok(Offer { schema, tables, by_leaf, catalog: catalog.clone() })
+    }
+
+    pub fn cursor(&self, lsn: Lsn) -> String {
+        format!("{}:{:x}", self.schema.cluster, lsn.0)
+    }
+
+    /// Returns the LSN of a cursor, unless it is that of another cluster.
+    pub fn lsn(&self, cursor: &str) -> Option<Lsn> {
+        let digits = cursor.strip_prefix(&self.schema.cluster)?.strip_prefix(':')?;
+        u64::from_str_radix(digits, 16).ok().map(Lsn)
     }
 
     /// Returns the position of a table.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use cortex_cluster::changes::current_lsn;
 use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
-use cortex_shard_api::{Datum, ids::Lsn, value::text};
+use cortex_shard_api::{Datum, value::text};
 use cortex_sync::{
     protocol::{
         Changes, ITEMS_MAX, Key, PAGE_BYTES, PullRequest, PullResponse, TableRows, Want, key_of,
@@ -66,10 +66,7 @@ impl Reader<'_> {
             Some(connection) => connection,
             None => {
                 let Caller { gateway, database, role } = self.caller;
-                let mut connection = Connection::of_role(gateway, *database, *role)?;
-                connection.command("BEGIN READ ONLY").await?;
-                connection.session.ensure_transaction().reads_primary_copies = true;
-                connection
+                Connection::reader(gateway, *database, *role).await?
             }
         };
         Ok(self.connection.insert(connection))
@@ -144,11 +141,9 @@ impl Reader<'_> {
         if waits {
             window.wait_for(current_lsn(&self.caller.gateway.store).await?).await?;
         }
-        let prefix = format!("{}:", offer.schema.cluster);
-        let text = |lsn: Lsn| format!("{prefix}{:x}", lsn.0);
-        let cursor = cursor.and_then(|it| u64::from_str_radix(it.strip_prefix(&prefix)?, 16).ok());
+        let (cursor, text) = (cursor.and_then(|it| offer.lsn(it)), |lsn| offer.cursor(lsn));
         let is_offered = |leaf| offer.by_leaf.contains_key(&leaf);
-        let changes = match cursor.and_then(|it| window.page(Lsn(it), ITEMS_MAX, is_offered)) {
+        let changes = match cursor.and_then(|it| window.page(it, ITEMS_MAX, is_offered)) {
             Some(mut page) => {
                 let (tables, unsure) = self.changed_rows(&mut page).await?;
                 let (cursor, has_more) = (text(page.next), page.has_more);

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,10 +13,12 @@ use cortex_sync::protocol::{Conflict, Edit, ITEMS_MAX, PushRequest, PushResponse
 
 use super::{
     Caller,
+    cascade::{self, Deleted, Unseen},
     edit::Target,
     invalid,
     ledger::{Fate, Intent, Ledger},
     offer::Offer,
+    window::Window,
 };
 use crate::sync::connection::Connection;
 
@@ -69,7 +72,8 @@ pub(super) async fn answer(
     let response = async {
         let mut ledger = Ledger::open(caller, &request.device, &mut own).await?;
         ledger.settle().await?;
-        let mut push = Push { caller, request, received_micros, role: &mut role, ledger };
+        let window = Window::existing(caller).await;
+        let mut push = Push { caller, request, received_micros, window, role: &mut role, ledger };
         push.apply_all().await?;
         let ids = [request.edits[0].id, request.edits[request.edits.len() - 1].id];
         Ok(PushResponse { conflicts: push.ledger.conflicts(request.stream, ids).await? })
@@ -84,6 +88,7 @@ struct Push<'p> {
     caller: &'p Caller,
     request: &'p PushRequest,
     received_micros: i64,
+    window: Option<Arc<Window>>,
     role: &'p mut Connection,
     ledger: Ledger<'p>,
 }
@@ -140,6 +145,7 @@ impl Push<'_> {
         let PushRequest { layouts, stream, sent_micros, .. } = self.request;
         let mut intent = Intent { stream: *stream, ..Intent::default() };
         let (mut targets, mut shards_of_rows) = (HashMap::new(), HashMap::new());
+        let mut deleted = Vec::new();
         self.role.command("BEGIN").await?;
         for edit in edits {
             let (layout, mut shards) = (&layouts[edit.layout], BTreeSet::new());
@@ -157,6 +163,10 @@ impl Push<'_> {
                     let before = self.write_counts();
                     intent.conflicts.extend(target.apply(self.role, edit, edited_micros).await?);
                     shards = self.written_since(&before);
+                    if edit.new.is_none() && !shards.is_empty() {
+                        let conflict = layout.conflict(edit, kind::OVERWROTE);
+                        deleted.push(Deleted { row: (target.table, edit.key.clone()), conflict });
+                    }
                     // An edit without effect has seen the earlier edits of its row.
                     let of_row: &mut BTreeSet<_> =
                         shards_of_rows.entry((layout.table, &edit.key)).or_default();
@@ -167,6 +177,13 @@ impl Push<'_> {
                 }
             }
             intent.edits.insert(edit.id, shards);
+        }
+        if !deleted.is_empty() {
+            let since = self.request.seen.as_deref().and_then(|it| offer.lsn(it));
+            let unseen =
+                self.window.as_deref().zip(since).map(|(window, since)| Unseen { window, since });
+            let found = cascade::conflicts(self.caller, offer, self.role, unseen, &deleted);
+            intent.conflicts.extend(Box::pin(found).await?);
         }
         let before = self.write_counts();
         self.role.command("SET CONSTRAINTS ALL IMMEDIATE").await?;

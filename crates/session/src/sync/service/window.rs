@@ -86,6 +86,11 @@ pub(super) struct Page {
 }
 
 impl Window {
+    /// Returns the database's window, if it has one.
+    pub async fn existing(caller: &Caller) -> Option<Arc<Window>> {
+        caller.gateway.sync.windows.lock().await.get(&caller.database).cloned()
+    }
+
     /// Returns the database's window, and starts one if none is fed.
     pub async fn of(caller: &Caller) -> Result<Arc<Window>, PgError> {
         let Caller { gateway, database, .. } = caller;
