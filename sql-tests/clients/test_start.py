@@ -17,6 +17,11 @@ db = cortexdb.start()
 if os.fork() == 0:
     sys.exit()
 os.wait()
+if os.fork() == 0:
+    # This worker outlives its parent, until the test closes the pipe.
+    db.stop()
+    sys.stdin.read()
+    os._exit(0)
 print(db.port, flush=True)
 sys.stdin.read()
 """
@@ -44,10 +49,12 @@ class Start(unittest.TestCase):
                     self.assertTrue(is_listening(port) and os.listdir(directory))
                     if ending:
                         owner.send_signal(ending)
-                deadline = time.monotonic() + 30
-                while os.listdir(directory) or is_listening(port):
-                    self.assertLess(time.monotonic(), deadline, "the server or its data remains")
-                    time.sleep(0.05)
+                    else:
+                        owner.stdin.close()
+                    deadline = time.monotonic() + 30
+                    while os.listdir(directory) or is_listening(port):
+                        self.assertLess(time.monotonic(), deadline, "the server or its data remains")
+                        time.sleep(0.05)
 
 
 if __name__ == "__main__":

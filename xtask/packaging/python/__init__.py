@@ -21,6 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import weakref
 from typing import TYPE_CHECKING
 
 _CLIENT_NAMES = (
@@ -84,6 +85,18 @@ for _ in range(10):
     time.sleep(0.1)
 """
 
+_servers = weakref.WeakSet()
+
+
+def _close_watchdog_pipes():
+    """Runs in a forked child, whose copy of a pipe would keep the server alive after its owner."""
+    for server in _servers:
+        if server._watchdog:
+            server._watchdog.stdin.close()
+
+
+os.register_at_fork(after_in_child=_close_watchdog_pipes)
+
 
 class Server:
     """A server that runs until `stop`, or until Python ends."""
@@ -124,7 +137,9 @@ class Server:
             )
         self._owner = os.getpid()
         self._watchdog = None
-        atexit.register(self._stop_at_exit)
+        self._final_log = None
+        _servers.add(self)
+        atexit.register(self.stop)
         try:
             self._watchdog = subprocess.Popen(
                 [sys.executable, "-I", "-c", _WATCHDOG, str(self._process.pid), self._directory],
@@ -154,13 +169,18 @@ class Server:
             time.sleep(0.02)
 
     def log(self):
-        """What the server has said."""
+        """Returns the server's log, also after `stop`."""
+        if self._final_log is not None:
+            return self._final_log
         with open(self._log, encoding="utf-8", errors="replace") as log:
             return log.read()
 
     def stop(self) -> None:
         """Ends the server and deletes its data, unless it was started with `data_dir`."""
-        atexit.unregister(self._stop_at_exit)
+        # A forked child inherits this object and the exit handler, but not the server.
+        if os.getpid() != self._owner:
+            return
+        atexit.unregister(self.stop)
         if self._is_persistent:
             # A kill loses no commit either, but the next start would have to replay the log.
             self._process.send_signal(signal.SIGINT)
@@ -168,16 +188,13 @@ class Server:
                 self._process.wait(_SHUTDOWN_SECONDS)
         self._process.kill()
         self._process.wait()
+        with contextlib.suppress(OSError):
+            self._final_log = self.log()
         shutil.rmtree(self._directory, ignore_errors=True)
         watchdog, self._watchdog = self._watchdog, None
         if watchdog:
             watchdog.kill()
             watchdog.communicate()
-
-    def _stop_at_exit(self) -> None:
-        # A forked child inherits the handler, but not the server.
-        if os.getpid() == self._owner:
-            self.stop()
 
     def __enter__(self) -> "Server":
         return self
