@@ -105,6 +105,7 @@ class Keys(Case):
     def test_values_keep_their_types(self):
         keys = db.keyspace()
         values = ["1", 1, 1.5, 10**30, True, None, "", "[1]", [1], {"a": {"b": None}}, b"\0\xff", b""]
+        values += [1e16, 1e23, -1.2345e300, 1e-7, {"1e+5": ['\\"1e+5', 1.5e20]}]
         stored = {f"type:{n}": value for n, value in enumerate(values)}
         self.assertEqual(keys.put_many(stored), len(values))
         self.assertEqual(repr(keys.get_many(["missing", *stored])), repr(stored))
@@ -114,6 +115,21 @@ class Keys(Case):
             self.assertTrue(keys.compare_and_set("one", value, "next"))
             self.assertFalse(keys.compare_and_set("one", value, "later"))
         self.assertEqual(keys.get("missing", "default"), "default")
+
+    def test_numpy_times_are_rejected_instead_of_stored_as_integers(self):
+        for value in (np.datetime64(1, "ns"), np.timedelta64(1, "ns"), np.array([1], "M8[ns]")):
+            self.assertRaises(TypeError, db.keyspace().put, "time", {"at": value})
+
+    def test_handle_works_after_another_session_adds_a_column(self):
+        keys, points = db.create_keyspace("altered_keys"), db.create_collection("altered_points", 1)
+        with cortexdb.connect(server.url) as other:
+            for column in "ab":
+                for _ in range(7):
+                    keys.put_many({"a": 1})
+                    points.upsert_many([("a", [1])])
+                    self.assertEqual((keys.get("a"), points.search([1])[0].id), (1, "a"))
+                for it in (keys, points):
+                    other.execute(f"ALTER TABLE {it.name} ADD {column} int")
 
     def test_writes_report_their_effect(self):
         keys = db.create_keyspace(self.name)
@@ -212,6 +228,69 @@ class Filters(Case):
         self.assertRaises(TypeError, lambda: 1 < Field("n") < 5)
         self.assertRaises(TypeError, db.keyspace().delete_where, "n > 1")
         self.assertRaises(TypeError, db.collection("c").delete_where, None)
+
+
+class Sql(Case):
+    def test_repeated_statement_follows_a_change_by_another_session(self):
+        db.execute("CREATE TABLE altered (a int)")
+        with cortexdb.connect(server.url) as other:
+            for _ in range(8):
+                other.execute("INSERT INTO altered (a) VALUES ($1)", "007")
+                other.query("SELECT * FROM altered")
+            db.execute("TRUNCATE altered")
+            db.execute("ALTER TABLE altered ALTER a TYPE text, ADD b int")
+            other.execute("INSERT INTO altered (a) VALUES ($1)", "007")
+            self.assertEqual(other.query("SELECT * FROM altered"), [{"a": "007", "b": None}])
+        with cortexdb.connect(server.url, prepare_threshold=0) as preparing:
+            preparing.query("SELECT * FROM altered")
+            db.execute("ALTER TABLE altered DROP b")
+            with self.fails("0A000"):
+                preparing.query("SELECT * FROM altered")
+            self.assertEqual(preparing.query("SELECT * FROM altered"), [{"a": "007"}])
+
+    def test_numpy_array_is_a_vector_and_no_other_type(self):
+        array = np.array([1.5, 2])
+        for expression in ("$1", "$1::halfvec"):
+            self.assertEqual(db.query(f"SELECT {expression} AS v", array), [{"v": [1.5, 2.0]}])
+        for expression in ("$1::bigint", "$1::bytea"):
+            with self.fails("42846"):
+                db.query(f"SELECT {expression}", np.array([7]))
+        with self.fails("42883") as caught:
+            db.query("SELECT $1 <=> $2", array, [1.0, 2.0])
+        self.assertIn("$1::vector", caught.exception.hint)
+
+    def test_elements_of_a_list_are_converted_like_parameters(self):
+        self.assertEqual(db.query("SELECT $1 AS a", [{"b": 1}, None]), [{"a": [{"b": 1}, None]}])
+        self.assertEqual(db.query("SELECT $1 AS a", [np.ones(2)]), [{"a": [[1.0, 1.0]]}])
+        self.assertRaisesRegex(TypeError, "type object", db.query, "SELECT $1", object())
+
+    def test_value_that_python_cannot_represent_is_returned_as_text(self):
+        db.execute("CREATE TABLE returned (a int)")
+        rows = db.query("INSERT INTO returned VALUES (7) RETURNING a, 'infinity'::date AS b, NULL AS c")
+        self.assertEqual(rows, [{"a": 7, "b": "infinity", "c": None}])
+
+    def test_repeated_column_names_keep_every_value(self):
+        self.assertEqual(db.query("SELECT 1 a, 2 a, 3 a_2"), [{"a": 1, "a_3": 2, "a_2": 3}])
+
+    def test_several_statements_and_copy_are_rejected_before_they_run(self):
+        db.execute("CREATE TABLE several (a int);")
+        with self.fails("42601"):
+            db.execute("INSERT INTO several VALUES (1); COMMIT; SELECT 1 / 0")
+        for statement in ("COPY several FROM STDIN", "/* a */ copy several to stdout;"):
+            with self.fails("0A000"):
+                db.execute(statement)
+        self.assertEqual(db.query("SELECT count(*), ';' AS a FROM several;"), [{"count": 0, "a": ";"}])
+
+    def test_statement_with_a_semicolon_reports_a_failed_or_lost_commit(self):
+        with self.fails("40001", cortexdb.TransactionConflict):
+            db.execute("INSERT INTO failures VALUES ('40001');")
+        with losing_reply_to(b"marked") as url, cortexdb.connect(url) as lossy:
+            with self.fails("40003", cortexdb.UnknownCommit):
+                lossy.execute("SELECT 'marked';")
+            self.assertEqual(lossy.execute("SELECT 1;"), 1)
+
+    def test_too_many_parameters_are_an_invalid_argument(self):
+        self.assertRaises(ValueError, db.keyspace().delete_where, Field("a").is_in(range(70_000)))
 
 
 class Quoting(Case):
@@ -320,6 +399,9 @@ class Collections(Case):
     def test_hybrid_search_filters_both_sides(self):
         points = db.create_collection(self.name, 1, metric="l2", sharded=True)
         points.upsert_many((str(n), [n], {"n": n, "t": "red" if n > 2 else "blue"}) for n in range(5))
+        with self.fails("42704") as caught:
+            points.hybrid_search([0], "red", field="t")
+        self.assertEqual(caught.exception.hint, "Call create_text_index(Field('t')).")
         for _ in range(2):
             points.create_text_index("t")
         hits = points.hybrid_search([0], "red", field="t", where=Field("n").is_in([1, 2, 4]))
@@ -484,11 +566,18 @@ class Transactions(Case):
         async def asynchronous(tx):
             tx.keyspace(self.name).put("n", 1)
 
+        def generator(tx):
+            yield tx.keyspace(self.name).put("n", 1)
+
         with self.fails("25001"):
             db.execute("BEGIN")
-        with self.fails("2D000"):
-            db.transaction(lambda tx: tx.execute("COMMIT"))
+        disguised = "; /* /* to */ */ ROLLBACK -- to\n AND CHAIN"
+        for ending in ("COMMIT", "# a\nend", "abort and chain", disguised):
+            with self.fails("2D000"):
+                db.transaction(lambda tx: (tx.keyspace(self.name).put("n", 1), tx.execute(ending)))
         self.assertRaises(TypeError, db.transaction, asynchronous)
+        self.assertRaises(TypeError, db.transaction, generator)
+        self.assertEqual(self.keys.get("n"), 0)
 
     def test_threads_share_a_client_without_lost_updates(self):
         def add(_):
@@ -532,6 +621,16 @@ class Asynchronous(Case, unittest.IsolatedAsyncioTestCase):
         found = await asyncio.gather(*(points.search([n, 0], limit=1) for n in range(5)))
         self.assertEqual([hit.id for [hit] in found], list("01234"))
         self.assertEqual([it.id async for it in points.scan(batch_size=2)], list("01234"))
+
+    async def test_async_several_statements_and_a_missing_await_are_rejected(self):
+        async def forgetful(tx):
+            return tx.execute("SELECT 1")
+
+        with self.fails("42601"):
+            await self.db.query("SELECT 1; SELECT 2")
+        self.assertEqual(await self.db.query("SELECT 1 AS a;"), [{"a": 1}])
+        with self.assertRaises(TypeError):
+            await self.db.transaction(forgetful)
 
     async def test_concurrent_bulk_upserts_share_a_transaction(self):
         keys = await self.db.create_keyspace(self.name)
@@ -606,6 +705,7 @@ os.kill(os.getpid(), 9)
                 with self.assertRaisesRegex(RuntimeError, "in use"):
                     cortexdb.start(data_dir=directory)
             first.stop()
+            self.assertIn("ready in", first.log())
             output = run_python(killed, cortexdb.PROGRAM, directory)
             self.assertEqual(output.stdout, "2\n", output.stderr)
             with open(directory / "cortexdb.lock") as lock:

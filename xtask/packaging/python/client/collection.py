@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from . import bulk, values
 from .calls import Awaiting, Blocking, iteration, operation
+from .errors import Error
 from .filters import Field, Where, as_field, clause, cortexql_path, sql_text, sql_value
 from .sessions import Session
 from .statements import (
@@ -174,11 +174,18 @@ class _Collection:
         parameters = Parameters(
             [values.vector(vector), values.text("text", text), values.integer("limit", limit, 1)]
         )
-        rows = await self._read(
-            f"VSEARCH {self._quoted} VECTOR($1) TEXT $2 IN {cortexql_path(as_field(field))}"
-            f" TOPK $3{clause('FILTER', where, parameters)}",
-            parameters,
+        field = as_field(field)
+        command = (
+            f"VSEARCH {self._quoted} VECTOR($1) TEXT $2 IN {cortexql_path(field)}"
+            f" TOPK $3{clause('FILTER', where, parameters)}"
         )
+        try:
+            rows = await self._read(command, parameters)
+        except Error as error:
+            if error.sqlstate != "42704" or "no BM25 index" not in error.message:
+                raise
+            message = f'could not search collection "{self.name}": {field!r} has no text index'
+            raise Error("42704", message, hint=f"Call create_text_index({field!r}).") from error
         return [HybridHit(row["id"], row["score"], row["meta"] or {}) for row in rows]
 
     @operation
@@ -226,4 +233,4 @@ def _bulk_row(point: PointInput) -> bulk.Row:
 
 
 def _point(row: dict[str, Any]) -> Point:
-    return Point(row["id"], json.loads(row["embedding"], parse_int=float), row["meta"] or {})
+    return Point(row["id"], row["embedding"], row["meta"] or {})

@@ -10,6 +10,7 @@ from . import values
 from .calls import Awaiting, Blocking, finish, operation
 from .collection import AsyncCollection, Collection
 from .drivers import AsyncDriver, BlockingDriver
+from .errors import Error
 from .keyspace import AsyncKeyspace, Keyspace
 from .sessions import ATTEMPTS, Pool, Session
 from .statements import Result, Statement, checked_name, cortexql_quoted, sql_name
@@ -139,7 +140,11 @@ class _Database(Generic[K, C]):
 
     async def _run_text(self, statement: str, parameters: tuple[object, ...]) -> Result:
         converted = [values.sql_parameter(it) for it in parameters]
-        return await self._session.run(Statement(values.text("statement", statement), converted))
+        checked = Statement(values.text("statement", statement), converted, is_from_caller=True)
+        if checked.streams_rows():
+            message = "query and execute do not support COPY with STDIN or STDOUT"
+            raise Error("0A000", message, hint="Use put_many, upsert_many or a psycopg connection.")
+        return await self._session.run(checked)
 
 
 class _BlockingDatabase(_Database[Keyspace, Collection], Blocking):
@@ -261,7 +266,19 @@ async def _transact(
     begin = "BEGIN"
     if isolation is not None:
         begin += f" ISOLATION LEVEL {values.choice('isolation', isolation, get_args(Isolation))}"
-    return await pool.atomically(body, begin, values.integer("attempts", attempts, 1))
+
+    async def checked_body(session: Session) -> T:
+        result = await body(session)
+        # The statements of such an object would run only after the commit.
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError("the transaction's function returned a coroutine: await it")
+        is_generator = inspect.isgenerator(result) or inspect.isasyncgen(result)
+        if is_generator and getattr(result, "__name__", "") != "<genexpr>":
+            raise TypeError("the transaction's function returned a generator: return a list")
+        return result
+
+    return await pool.atomically(checked_body, begin, values.integer("attempts", attempts, 1))
 
 
 def _new_name(name: str, if_not_exists: bool) -> str:

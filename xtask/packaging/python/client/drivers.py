@@ -3,38 +3,97 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import struct
 import threading
 import time
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any, Protocol
 
 import psycopg
-from psycopg.adapt import AdaptersMap, Dumper
+from psycopg.abc import Buffer
+from psycopg.adapt import AdaptersMap, Dumper, Loader
 from psycopg.pq import Format
-from psycopg.rows import dict_row
+from psycopg.types import TypeInfo
 
-from . import values
+from . import results, values
 from .statements import Result, Statement
 
+# Unlike in PostgreSQL with pgvector, these OIDs are the same in every database.
+_VECTOR = TypeInfo("vector", 9_000_001, 9_000_002)
+_HALFVEC = TypeInfo("halfvec", 9_000_003, 9_000_004)
 
-class _VectorDumper(Dumper):
-    """Declares no type, so the server infers `vector` from the statement."""
+
+class _BinaryDumper(Dumper):
+    """Subclasses declare the type. Without one, the server would read the bytes as any type."""
 
     format = Format.BINARY
 
-    def dump(self, value: values.BinaryVector | values.BinaryJson) -> bytes:
+    def dump(self, value: values.Binary) -> bytes:
         return value.data
 
 
-class _JsonDumper(_VectorDumper):
+class _VectorDumper(_BinaryDumper):
+    oid = _VECTOR.oid
+
+
+class _JsonDumper(_BinaryDumper):
     oid = psycopg.postgres.types["jsonb"].oid
 
 
+class _TimestampDumper(_BinaryDumper):
+    oid = psycopg.postgres.types["timestamptz"].oid
+
+
+class _JsonElementDumper(Dumper):
+    """psycopg sends the elements of a list as text."""
+
+    oid = _JsonDumper.oid
+
+    def dump(self, value: values.BinaryJson) -> bytes:
+        return value.data[1:]
+
+
+class _VectorElementDumper(Dumper):
+    oid = _VECTOR.oid
+
+    def dump(self, value: values.BinaryVector) -> bytes:
+        return json.dumps([it for (it,) in struct.iter_unpack(">f", value.data[4:])]).encode()
+
+
+class _VectorLoader(Loader):
+    def load(self, data: Buffer) -> list[float]:
+        components: list[float] = json.loads(bytes(data), parse_int=float)
+        return components
+
+
 def _connection_options(options: dict[str, Any]) -> dict[str, Any]:
-    adapters = AdaptersMap(options.get("context", psycopg.adapters).adapters)
+    context = psycopg.adapters if options.get("context") is None else options["context"]
+    adapters = AdaptersMap(context.adapters)
+    for info in (_VECTOR, _HALFVEC):
+        info.register(adapters)
+        adapters.register_loader(info.oid, _VectorLoader)
+    adapters.register_dumper(values.BinaryVector, _VectorElementDumper)
+    adapters.register_dumper(values.BinaryJson, _JsonElementDumper)
+    # The dumper that is registered last applies to a parameter.
     adapters.register_dumper(values.BinaryVector, _VectorDumper)
     adapters.register_dumper(values.BinaryJson, _JsonDumper)
+    adapters.register_dumper(values.BinaryTimestamp, _TimestampDumper)
     return {**options, "autocommit": True, "client_encoding": "UTF8", "context": adapters}
+
+
+def _prepare(statement: Statement, options: dict[str, Any]) -> bool | None:
+    """Returns psycopg's argument `prepare`, for which None means after some executions.
+
+    A prepared statement keeps its parameter and result types when another session alters a table.
+    The caller's statements are therefore prepared only on request.
+    """
+    return False if statement.is_from_caller and "prepare_threshold" not in options else None
+
+
+def _needs_pipeline(statement: Statement) -> bool:
+    """True if psycopg would otherwise use the simple protocol, which runs several statements."""
+    return statement.is_from_caller and not statement.parameters and ";" in statement.text
 
 
 class Driver(Protocol):
@@ -76,10 +135,15 @@ class BlockingDriver:
 
     async def execute(self, connection: psycopg.Connection[Any], statement: Statement) -> Result:
         # Other cursor classes would read a "%" in a name as a placeholder.
-        with psycopg.RawCursor(connection, row_factory=dict_row) as cursor:
-            cursor.execute(statement.text.encode(), statement.parameters)
-            rows = cursor.fetchall() if cursor.description else []
-            return Result(rows, cursor.statusmessage or "")
+        with psycopg.RawCursor(connection) as cursor:
+            text, prepare = statement.text.encode(), _prepare(statement, self._options)
+            if statement.copy_data is not None:
+                with cursor.copy(text) as copy:
+                    copy.write(statement.copy_data)
+            else:
+                with connection.pipeline() if _needs_pipeline(statement) else nullcontext():
+                    cursor.execute(text, statement.parameters, prepare=prepare)
+            return results.read(cursor, statement)
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -111,10 +175,15 @@ class AsyncDriver:
     async def execute(
         self, connection: psycopg.AsyncConnection[Any], statement: Statement
     ) -> Result:
-        async with psycopg.AsyncRawCursor(connection, row_factory=dict_row) as cursor:
-            await cursor.execute(statement.text.encode(), statement.parameters)
-            rows = await cursor.fetchall() if cursor.description else []
-            return Result(rows, cursor.statusmessage or "")
+        async with psycopg.AsyncRawCursor(connection) as cursor:
+            text, prepare = statement.text.encode(), _prepare(statement, self._options)
+            if statement.copy_data is not None:
+                async with cursor.copy(text) as copy:
+                    await copy.write(statement.copy_data)
+            else:
+                async with connection.pipeline() if _needs_pipeline(statement) else nullcontext():
+                    await cursor.execute(text, statement.parameters, prepare=prepare)
+            return results.read(cursor, statement)
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import select
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
@@ -27,6 +27,9 @@ class Session(Protocol):
 
     async def run(self, statement: Statement) -> Result:
         """Runs one statement."""
+
+    async def attempt(self, statement: Statement, tolerated: Container[str]) -> bool:
+        """Runs one statement. After a tolerated SQLSTATE, undoes the statement and returns false."""
 
     async def atomically(self, body: Callable[[Session], Awaitable[T]]) -> T:
         """Runs `body` in the current transaction, or else in a new transaction with retries."""
@@ -62,6 +65,15 @@ class Pool:
                 raise Error("25001", message, hint="Use the client's method transaction().")
             return result
 
+    async def attempt(self, statement: Statement, tolerated: Container[str]) -> bool:
+        try:
+            await self.atomically(lambda session: session.run(statement))
+        except Error as error:
+            if error.sqlstate not in tolerated:
+                raise
+            return False
+        return True
+
     async def atomically(
         self, body: Callable[[Session], Awaitable[T]], begin: str = "BEGIN", attempts: int = ATTEMPTS
     ) -> T:
@@ -88,6 +100,11 @@ class Pool:
             connection = await self._reuse_or_connect()
             try:
                 yield connection
+            except Error as error:
+                # A prepared statement whose result type has changed would fail on every call.
+                if error.sqlstate == "0A000" and error.message.startswith("cached plan"):
+                    await self._driver.close(connection)
+                raise
             finally:
                 if connection.info.transaction_status == TransactionStatus.IDLE:
                     self._idle.append(connection)
@@ -168,8 +185,27 @@ class _Transaction:
         async with self._lock:
             return await self._run_locked(statement)
 
+    async def attempt(self, statement: Statement, tolerated: Container[str]) -> bool:
+        # The rollback must not undo a statement of another task.
+        async with self._lock:
+            await self._run_locked(Statement("SAVEPOINT cortexdb_attempt"))
+            has_succeeded = True
+            try:
+                await self._run_locked(statement)
+            except Error as error:
+                if error.sqlstate not in tolerated:
+                    raise
+                has_succeeded = False
+                await self._run_locked(Statement("ROLLBACK TO cortexdb_attempt"))
+            await self._run_locked(Statement("RELEASE cortexdb_attempt"))
+            return has_succeeded
+
     async def _run_locked(self, statement: Statement) -> Result:
         self._check_open()
+        if statement.is_from_caller and statement.ends_transaction():
+            self._has_ended = True
+            message = "a statement cannot end the transaction, which is therefore rolled back"
+            raise Error("2D000", message, hint="Return to commit, or raise to roll back.")
         try:
             result = await _execute(self._driver, self._connection, statement, False)
         except Error as error:
@@ -182,11 +218,10 @@ class _Transaction:
             raise
         # After a failure, only ROLLBACK succeeds. With a savepoint, the transaction continues.
         self._failure = None
-        is_idle = self._connection.info.transaction_status == TransactionStatus.IDLE
-        if is_idle or result.tag == "COMMIT":
+        if self._connection.info.transaction_status == TransactionStatus.IDLE:
             self._has_ended = True
-            message = "a statement has ended the transaction"
-            raise Error("2D000", message, hint="Return to commit, or raise to roll back.")
+            message = "a statement has ended the transaction, and may have committed"
+            raise UnknownCommit("40003", message)
         return result
 
     async def atomically(self, body: Callable[[Session], Awaitable[T]]) -> T:
@@ -209,6 +244,9 @@ async def _execute(
     try:
         return await driver.execute(connection, statement)
     except psycopg.Error as error:
+        if error.sqlstate is None and str(error).startswith("cannot adapt type"):
+            name = str(error).split("'")[1]
+            raise TypeError(f"could not encode a parameter of type {name}") from error
         raise _converted(error, connection.closed, may_commit) from error
 
 
@@ -227,4 +265,7 @@ def _converted(error: psycopg.Error, is_closed: bool, may_commit: bool) -> Error
         return ConnectionFailure(error.sqlstate or "08006", message)
     # Without a SQLSTATE, psycopg could not convert a parameter or a result.
     sqlstate = error.sqlstate or "22000"
-    return error_class(sqlstate)(sqlstate, message, report.message_detail, report.message_hint)
+    hint = report.message_hint
+    if sqlstate == "42883" and "vector" in message and "[]" in message:
+        hint = "A list is an SQL array. Pass a NumPy array, or cast the parameter: $1::vector."
+    return error_class(sqlstate)(sqlstate, message, report.message_detail, hint)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 import struct
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from decimal import Decimal
 from typing import Any, SupportsFloat
 
 from .errors import Error
@@ -21,20 +23,28 @@ Duration = float | timedelta
 _DIMENSIONS_MAX = 16_000
 # The limit of CortexQL, which the SQL of a bulk upsert does not check.
 _TTL_MAX = timedelta(days=36_500)
+# The Unix time of 2000-01-01, from which a binary timestamp counts.
+_TIMESTAMP_EPOCH = 946_684_800
+_STRING_OR_LARGE_FLOAT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([\d.]+e\+\d+)')
 
 
 @dataclass(frozen=True)
-class BinaryJson:
-    """A value in the binary format of `jsonb`."""
+class Binary:
+    """A value in the binary format of its type."""
 
     data: bytes
 
 
-@dataclass(frozen=True)
-class BinaryVector:
-    """A value in the binary format of `vector`."""
+class BinaryJson(Binary):
+    """A `jsonb`."""
 
-    data: bytes
+
+class BinaryVector(Binary):
+    """A `vector`."""
+
+
+class BinaryTimestamp(Binary):
+    """A `timestamptz`."""
 
 
 def text(label: str, value: str) -> str:
@@ -84,14 +94,30 @@ def interval(duration: Duration) -> str:
     return f"{milliseconds(duration)} milliseconds"
 
 
+def timestamp(unix_seconds: Decimal) -> BinaryTimestamp:
+    """Encodes a time in microseconds."""
+    numerator, denominator = unix_seconds.as_integer_ratio()
+    microseconds = numerator * 10**6 // denominator - _TIMESTAMP_EPOCH * 10**6
+    return BinaryTimestamp(struct.pack(">q", microseconds))
+
+
 def json_text(value: object) -> str:
     """Returns JSON text. NumPy arrays and numbers become lists and numbers."""
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, default=_plain)
+    encoded = json.dumps(value, ensure_ascii=False, allow_nan=False, default=_plain)
+    return _STRING_OR_LARGE_FLOAT.sub(_with_fraction, encoded) if "e+" in encoded else encoded
+
+
+def _with_fraction(token: re.Match[str]) -> str:
+    """Writes a float with a fraction, because jsonb would return 1e+23 as an integer."""
+    return f"{Decimal(token[1]):f}.0" if token[1] else token[0]
 
 
 def _plain(value: Any) -> object:
     if isinstance(value, Mapping):
         return dict(value)
+    # NumPy converts some times and durations to integers without a unit, and records to tuples.
+    if (is_numpy(value, "ndarray") or is_numpy(value, "generic")) and value.dtype.kind in "MmV":
+        raise TypeError(f"could not encode a value of type {value.dtype} as JSON")
     if is_numpy(value, "ndarray"):
         return value.tolist()
     if is_numpy(value, "floating"):
@@ -153,4 +179,6 @@ def sql_parameter(value: object) -> object:
         return jsonb(value)
     if isinstance(value, Iterable) and is_numpy(value, "ndarray"):
         return vector(value)
+    if isinstance(value, list):
+        return [sql_parameter(it) for it in value]
     return text("a parameter", value) if isinstance(value, str) else value
