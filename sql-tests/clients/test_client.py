@@ -409,6 +409,57 @@ class Collections(Case):
 
 
 class Bulk(Case):
+    def test_new_keys_go_through_copy_and_existing_keys_through_insert(self):
+        keys = db.create_keyspace(self.name, shard_by="hash")
+        with losing_reply_to(b"INSERT") as url, cortexdb.connect(url) as without_insert:
+            new = without_insert.keyspace(self.name)
+            self.assertEqual(new.put_many({"a": 1, "b": b"", "é": None}, ttl=3600, batch_size=2), 3)
+            with self.fails("08006"):
+                new.put_many({"a": 2})
+        self.assertEqual(keys.find(), [("a", 1), ("b", b""), ("é", None)])
+        self.assertEqual(round(keys.ttl("é") / timedelta(minutes=1)), 60)
+
+    def test_existing_key_keeps_the_earlier_writes_of_the_transaction(self):
+        keys = db.create_keyspace(self.name, shard_by="hash")
+        # The sample of the second batch misses these keys, so its COPY fails.
+        keys.put_many({"101": 0, "201": 0})
+        stored = [(f"{n:03}", n) for n in range(300)]
+
+        def load(tx):
+            tx.keyspace(self.name).put("z", 1)
+            tx.keyspace(self.name).put_many(stored, batch_size=100)
+
+        db.transaction(load)
+        self.assertEqual(keys.find(), [*stored, ("z", 1)])
+        keys.delete_where(prefix="")
+        keys.put("101", 0)
+        keys.put_many(stored)
+        self.assertEqual(keys.find(), stored)
+
+    def test_concurrent_loads_of_the_same_keys_succeed(self):
+        keys = db.create_keyspace(self.name, shard_by="hash")
+        stored = [(f"{n:03}", n) for n in range(200)]
+        with ThreadPoolExecutor(4) as threads:
+            list(threads.map(lambda _: keys.put_many(stored, batch_size=25), range(4)))
+        self.assertEqual(keys.find(), stored)
+
+    def test_role_with_row_security_can_load(self):
+        keys = db.create_keyspace("secured")
+        db.execute("CREATE ROLE loader LOGIN")
+        db.execute("GRANT ALL ON secured TO loader")
+        db.execute("ALTER TABLE secured ENABLE ROW LEVEL SECURITY")
+        db.execute("CREATE POLICY only_a ON secured USING (key = 'a')")
+        with cortexdb.connect(server.url, user="loader") as loader:
+            loader.keyspace("secured").put_many({"a": 1})
+            with self.fails("42501"):
+                loader.keyspace("secured").put_many({"b": 1})
+        self.assertEqual(keys.find(), [("a", 1)])
+
+    def test_table_with_other_column_types_is_rejected(self):
+        db.execute("CREATE TABLE numbered (id bigint PRIMARY KEY, embedding vector(1), meta jsonb)")
+        with self.fails("42809"):
+            db.collection("numbered").upsert_many([("12345678", [1])])
+
     def test_later_duplicate_wins_and_other_columns_stay(self):
         points = db.create_collection(self.name, 1, sharded=True)
         db.execute(f"ALTER TABLE {self.name} ADD note text")

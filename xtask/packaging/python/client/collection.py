@@ -79,11 +79,10 @@ class _Collection:
 
         Each batch commits separately. For a NumPy matrix, pass `zip(ids, matrix)`.
         """
-        insert = bulk.Insert(
-            f"INSERT INTO {self._table} (id, embedding, meta)",
-            "ON CONFLICT (id) DO UPDATE SET embedding = excluded.embedding, meta = excluded.meta",
-        )
-        return await bulk.upsert(self._session, insert, points, _bulk_row, batch_size)
+        # VGET fails unless the table has the key and the column types of a collection.
+        await self._read(f"VGET {self._quoted} ''", [])
+        target = bulk.Target(self._table, ["id", "embedding", "meta"])
+        return await bulk.upsert(self._session, target, points, _bulk_row, batch_size)
 
     @operation
     async def get(self, id: str) -> Point | None:

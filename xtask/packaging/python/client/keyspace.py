@@ -69,21 +69,12 @@ class _Keyspace:
         batch_size: int = bulk.BATCH_SIZE,
     ) -> int:
         """Stores keys and values, and returns their number. Each batch commits separately."""
-        columns, shared, parameters = "key, value, raw", [], Parameters()
-        if ttl is not None:
-            columns += ", expires_at"
-            interval = parameters.add(values.interval(ttl))
-            shared.append(f"statement_timestamp() + {interval}::interval")
-        insert = bulk.Insert(
-            f"INSERT INTO {sql_name(self.name)} ({columns})",
-            "ON CONFLICT (key) DO UPDATE"
-            " SET value = excluded.value, raw = excluded.raw, expires_at = excluded.expires_at",
-            shared,
-            parameters,
-        )
-        await self._prepare_for_sql()
+        interval = None if ttl is None else values.interval(ttl)
+        target = bulk.Target(sql_name(self.name), ["key", "value", "raw"], expires=True, ttl=interval)
+        # SCAN creates the default keyspace, and fails unless the table has the columns of a keyspace.
+        await self._read("SCAN ALL | LIMIT 0", [])
         pairs = items.items() if isinstance(items, Mapping) else items
-        return await bulk.upsert(self._session, insert, pairs, _bulk_row, batch_size)
+        return await bulk.upsert(self._session, target, pairs, _bulk_row, batch_size)
 
     @operation
     async def get(self, key: str, default: object = None) -> Any:
