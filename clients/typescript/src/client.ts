@@ -19,7 +19,7 @@ import {
 } from "./transaction.js";
 
 export interface ClientOptions extends HttpOptions {
-  /** The number of attempts of a call that fails with 40001 or 40P01. The default is 10. */
+  /** The number of attempts of a call that conflicts or finds the server busy. The default is 10. */
   maxAttempts?: number;
 }
 
@@ -32,8 +32,8 @@ export class CortexClient extends Database<"promise"> {
   readonly #run: Run<"promise">;
 
   constructor(options: ClientOptions = {}) {
-    const http = new Http(options);
     const attemptsMax = positive("maxAttempts", options.maxAttempts ?? ATTEMPTS_MAX);
+    const http = new Http(options, attemptsMax);
     const run: Run<"promise"> = (call, build) => execute(http, attemptsMax, call, build);
     super(run);
     this.#http = http;

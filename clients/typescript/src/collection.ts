@@ -12,8 +12,9 @@ import {
   totalRowCount,
   write,
 } from "./command.js";
-import { invalid, positive } from "./error.js";
+import { invalid, list, positive } from "./error.js";
 import { COLLECTION_SQL, clause, cortexql, type Where } from "./filter.js";
+import { derivedIndexName, type IndexKind } from "./index-name.js";
 import { type Json, stringify } from "./json.js";
 import { allItems, PAGE_SIZE, type Page, type PageOptions } from "./page.js";
 import {
@@ -91,7 +92,7 @@ export class Collection<T = Meta, M extends Mode = "promise"> {
   /** Stores any number of points, in batches. The last point of a repeated ID wins. */
   upsert(points: readonly NewPoint<T>[], options: CallOptions = {}): Returned<M, void> {
     return this.#run(options, () => {
-      const encoded = points.map(
+      const encoded = list("points", points).map(
         ({ id, vector, meta }) =>
           [keyText(id), vectorText(vector), meta == null ? null : stringify(meta)] as const,
       );
@@ -121,7 +122,7 @@ export class Collection<T = Meta, M extends Mode = "promise"> {
     options: CallOptions = {},
   ): Returned<M, (Point<T> | undefined)[]> {
     return this.#run(options, () => {
-      const wanted = ids.map(keyText);
+      const wanted = list("ids", ids).map(keyText);
       return {
         batches: this.#byId(`SELECT ${POINT_COLUMNS}`, wanted),
         isWrite: false,
@@ -136,7 +137,7 @@ export class Collection<T = Meta, M extends Mode = "promise"> {
   /** Deletes points by ID, and returns the number that existed. */
   delete(ids: readonly string[], options: CallOptions = {}): Returned<M, number> {
     return this.#run(options, () => ({
-      batches: this.#byId("DELETE", ids.map(keyText)),
+      batches: this.#byId("DELETE", list("ids", ids).map(keyText)),
       isWrite: true,
       decode: totalRowCount,
     }));
@@ -206,7 +207,7 @@ export class Collection<T = Meta, M extends Mode = "promise"> {
 
   /** Creates an index for filters on a field of `meta`. */
   createIndex(path: Path, options: IndexOptions = {}): Returned<M, void> {
-    return this.#createIndex(options, () => `(${metaField(path)})`);
+    return this.#createIndex(options, "btree", path, () => `(${metaField(path)})`);
   }
 
   /** Creates the BM25 index that `hybridSearch` needs. The default language is `english`. */
@@ -217,13 +218,21 @@ export class Collection<T = Meta, M extends Mode = "promise"> {
     const { language = "english" } = options;
     return this.#createIndex(
       options,
+      "bm25",
+      path,
       () => `USING bm25 (${metaText(path)}) WITH (text_config = ${sqlString(language)})`,
     );
   }
 
-  #createIndex(options: IndexOptions, definition: () => string): Returned<M, void> {
+  #createIndex(
+    options: IndexOptions,
+    kind: IndexKind,
+    path: Path,
+    definition: () => string,
+  ): Returned<M, void> {
     return this.#run(options, () => {
-      const text = `CREATE INDEX${indexName(options, quoteName)} ON ${this.#table} ${definition()}`;
+      const name = indexName(options, derivedIndexName(this.name, kind, path), quoteName);
+      const text = `CREATE INDEX${name} ON ${this.#table} ${definition()}`;
       return write(() => text, nothing);
     });
   }

@@ -1,6 +1,5 @@
 // An operation as data, so that the same method can run at once or join a transaction.
 
-import { invalid } from "./error.js";
 import type { Settings } from "./http.js";
 import { type Batch, type Bind, statement } from "./statement.js";
 import type { Result } from "./values.js";
@@ -13,8 +12,9 @@ export interface CallOptions {
 }
 
 export interface IndexOptions extends CallOptions {
+  /** The default derives from the definition, so that a repeated call has no effect. */
   name?: string;
-  /** Keeps an existing index. It needs `name`. */
+  /** Keeps an existing index that has this `name`. */
   ifNotExists?: boolean;
 }
 
@@ -23,6 +23,8 @@ export interface Command<T> {
   isWrite: boolean;
   /** True for the caller's SQL, which may commit some work before a conflict. */
   mayCommitEarly?: boolean;
+  /** True if that SQL has a statement that can commit, so an error may follow a commit. */
+  hasCommit?: boolean;
   /** Converts the last result of each batch. */
   decode(results: Result[]): T;
 }
@@ -67,9 +69,10 @@ export function totalRowCount(results: Result[]): number {
 }
 
 /** Returns the words between CREATE INDEX and ON. */
-export function indexName(options: IndexOptions, quote: (name: string) => string): string {
-  const { name, ifNotExists } = options;
-  if (name !== undefined) return `${ifNotExists ? " IF NOT EXISTS" : ""} ${quote(name)}`;
-  if (ifNotExists) throw invalid('"ifNotExists" needs the "name" of the index');
-  return "";
+export function indexName(
+  { name, ifNotExists }: IndexOptions,
+  derived: string,
+  quote: (name: string) => string,
+): string {
+  return `${ifNotExists || name === undefined ? " IF NOT EXISTS" : ""} ${quote(name ?? derived)}`;
 }

@@ -2,6 +2,7 @@
 
 import { Collection, type Meta } from "./collection.js";
 import type { CallOptions, Mode, Returned, Run } from "./command.js";
+import { invalid, list } from "./error.js";
 import type { Json } from "./json.js";
 import { DEFAULT_KEYSPACE, Keyspace } from "./keyspace.js";
 import { encodeParameter, type Parameter, type Result, type Row } from "./values.js";
@@ -29,11 +30,24 @@ export class Database<M extends Mode> {
     params: readonly Parameter[] = [],
     options: CallOptions = {},
   ): Returned<M, Result<R>> {
-    return this.#run(options, () => ({
-      batches: [{ statements: [{ query: text, params: params.map(encodeParameter) }] }],
-      isWrite: true,
-      mayCommitEarly: true,
-      decode: ([result]) => result as Result<R>,
-    }));
+    return this.#run(options, () => {
+      if (typeof text !== "string") throw invalid("a query must be a string");
+      const encoded = list("params", params).map(encodeParameter);
+      return {
+        batches: [{ statements: [{ query: text, params: encoded }] }],
+        isWrite: true,
+        mayCommitEarly: true,
+        hasCommit: hasCommit(text),
+        decode: ([result]) => result as Result<R>,
+      };
+    });
   }
+}
+
+/** True if the SQL may contain COMMIT, its synonym END, or CALL. A word in a string also counts. */
+function hasCommit(text: string): boolean {
+  // Only an END that stands alone counts, because END also closes CASE and blocks of PL/pgSQL.
+  const end = /(;|\*\/)\s*end\s*(;|$|\/\*|(work|transaction|and)\b)/i;
+  const withoutComments = text.replace(/(--|#).*/g, "");
+  return /\b(commit|call)\b/i.test(text) || end.test(text) || end.test(withoutComments);
 }

@@ -69,6 +69,12 @@ export function positive(name: string, value: number): number {
   throw invalid(`"${name}" must be an integer above 0, but is ${String(value)}`);
 }
 
+/** Returns the value if it is an array, and fails otherwise. */
+export function list<T>(name: string, value: readonly T[]): readonly T[] {
+  if (Array.isArray(value)) return value;
+  throw invalid(`"${name}" must be an array, but has type ${typeof value}`);
+}
+
 /** Returns the value if it is among the choices, and fails otherwise. */
 export function oneOf<T extends string>(name: string, value: T, choices: readonly T[]): T {
   if (choices.includes(value)) return value;

@@ -15,7 +15,7 @@ export async function execute<T>(
   { signal, settings }: CallOptions,
   build: () => Command<T>,
 ): Promise<T> {
-  const { batches, isWrite, mayCommitEarly, decode } = build();
+  const { batches, isWrite, mayCommitEarly, hasCommit, decode } = build();
   const results: Result[] = [];
   let completed = 0;
   for (const { statements, nItems } of batches) {
@@ -26,11 +26,20 @@ export async function execute<T>(
       const replies = await retrying(send, mayCommitEarly ? 1 : attemptsMax, signal);
       results.push(replies.at(-1) ?? EMPTY);
     } catch (error) {
+      if (hasCommit) throw afterPossibleCommit(error);
       throw isWrite && nItems !== undefined ? withProgress(error, completed) : error;
     }
     completed += nItems ?? 0;
   }
   return decode(results);
+}
+
+/** Marks the outcome as unknown, because the server does not report which statement has failed. */
+function afterPossibleCommit(error: unknown): unknown {
+  if (!(error instanceof CortexError) || error.outcome !== "not_committed") return error;
+  // These errors of the client, the connection and the login precede the first statement.
+  const hasNotRun = error.status === undefined || /^(08004|28...|3D000|53300)$/.test(error.code);
+  return hasNotRun ? error : amended(error, { outcome: "unknown" });
 }
 
 /** Adds the effect of the earlier batches to the error of a write. */

@@ -1,8 +1,10 @@
 // Sends one request to `POST /v1/sql`, and turns every failure into an error with its outcome.
 
-import { CortexError, type ErrorFields, invalid, outcomeOf } from "./error.js";
+import { CortexError, type ErrorFields, invalid, outcomeOf, positive } from "./error.js";
 import { parse, stringify } from "./json.js";
 import { KEY_HEADER, mayResend, RequestKeys } from "./request-key.js";
+import { pause } from "./retry.js";
+import { Slots } from "./slots.js";
 import type { Statement } from "./statement.js";
 import { decodeResult, type Result, type WireResult } from "./values.js";
 
@@ -29,9 +31,11 @@ export interface HttpOptions {
   headers?: Readonly<Record<string, string>>;
   /** Gives each write a key, so that a resent one runs once. The default is true outside Node.js. */
   requestKeys?: boolean;
+  /** The limit on concurrent requests, beyond which calls wait. The default is 32. */
+  maxConnections?: number;
   /** Replaces the global `fetch`. Without `requestKeys`, it must not repeat requests. */
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
-  /** Receives the notices and warnings of the server. */
+  /** Receives the notices and warnings of the server. Its exceptions are only logged. */
   onNotice?: (notice: Notice) => void;
 }
 
@@ -51,22 +55,44 @@ interface Reply {
 /** The server may close the connection of a larger request, which would hide the outcome. */
 const BODY_BYTES_MAX = 16 << 20;
 
+/** Leaves most of the server's 256 HTTP connections to other clients. */
+const CONNECTIONS_MAX = 32;
+
+/** Keeps a wrong Retry-After header from stalling a call. */
+const BUSY_SECONDS_MAX = 10;
+
 /** Node's codes for failures that precede the request. A browser reports no cause. */
 const NOT_CONNECTED =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$|CERT|^UNABLE_TO_VERIFY/;
+
+/** Node's messages for a failed TLS handshake, which also precedes the request. */
+const NO_HANDSHAKE =
+  /wrong version number|packet length too long|handshake failure|alert protocol version|before secure TLS/;
+
+/** The server has rejected the request before it ran, and has named a time for the next attempt. */
+class Busy {
+  constructor(
+    readonly error: CortexError,
+    readonly seconds: number,
+  ) {}
+}
 
 export class Http {
   readonly #url: string;
   readonly #headers: Headers;
   readonly #options: HttpOptions;
   readonly #keys: RequestKeys | undefined;
+  readonly #slots: Slots;
+  readonly #attemptsMax: number;
 
-  constructor(options: HttpOptions) {
+  constructor(options: HttpOptions, attemptsMax: number) {
     const url = parseUrl(options.url ?? "http://127.0.0.1:8432");
-    const user = options.user ?? (decodeURIComponent(url.username) || undefined);
-    const password = options.password ?? (decodeURIComponent(url.password) || undefined);
+    const user = options.user ?? decoded(url.username);
+    const password = options.password ?? decoded(url.password);
     this.#url = `${url.origin}${url.pathname.replace(/\/$/, "")}/v1/sql`;
     this.#options = options;
+    this.#slots = new Slots(positive("maxConnections", options.maxConnections ?? CONNECTIONS_MAX));
+    this.#attemptsMax = attemptsMax;
     this.#keys = (options.requestKeys ?? mayResend()) ? new RequestKeys() : undefined;
     this.#headers = new Headers(options.headers);
     this.#headers.set("Content-Type", "application/json");
@@ -77,35 +103,58 @@ export class Http {
   }
 
   async send(request: SqlRequest): Promise<Result[]> {
-    const { signal, isWrite } = request;
-    const { fetch = globalThis.fetch, onNotice } = this.#options;
-    const init = { method: "POST", headers: new Headers(this.#headers), body: this.#body(request) };
+    // The caller may change its arguments while the request waits.
+    const body = this.#body(request);
+    for (let nAttempts = 1; ; nAttempts++) {
+      const reply = await this.#slots.run(() => this.#sendOnce(request, body), request.signal);
+      if (!(reply instanceof Busy)) return reply;
+      if (nAttempts >= this.#attemptsMax) throw reply.error;
+      await pause(Math.min(reply.seconds, BUSY_SECONDS_MAX) * 1000, request.signal);
+    }
+  }
+
+  async #sendOnce({ signal, isWrite }: SqlRequest, body: BodyInit): Promise<Result[] | Busy> {
+    const { fetch = globalThis.fetch } = this.#options;
+    const init = { method: "POST", headers: new Headers(this.#headers), body };
     if (isWrite && this.#keys) {
       if (!this.#keys.hasClock) await this.#readClock(this.#keys, signal);
       init.headers.set(KEY_HEADER, this.#keys.next());
     }
     signal?.throwIfAborted();
     let status: number | undefined;
+    let retryAfter: string | null;
     let reply: Reply | null;
     try {
       // After a redirect, a refused connection would not prove that nothing was sent.
       const response = await fetch(this.#url, { ...init, signal, redirect: "manual" });
       status = response.status;
+      retryAfter = response.headers.get("Retry-After");
       this.#keys?.observe(response);
       reply = parse(await response.text()) as Reply | null;
     } catch (cause) {
       if (signal?.aborted && !isWrite) throw signal.reason;
       throw this.#unanswered(isWrite, status, cause);
     }
-    for (const notice of Array.isArray(reply?.notices) ? reply.notices : []) onNotice?.(notice);
+    for (const notice of Array.isArray(reply?.notices) ? reply.notices : []) this.#notify(notice);
     // An error after the first 64 kB of a result has the status 200.
     if (typeof reply?.error?.code === "string" && /^[0-9A-Z]{5}$/.test(reply.error.code)) {
       const { code, message, detail, hint, position, constraint, index } = reply.error;
       const fields = { code, message, detail, hint, position, constraint, index, status };
-      throw new CortexError({ ...fields, outcome: outcomeOf(code, isWrite) });
+      const error = new CortexError({ ...fields, outcome: outcomeOf(code, isWrite) });
+      if (code === "53300" && retryAfter !== null) return new Busy(error, Number(retryAfter) || 0);
+      throw error;
     }
     if (status !== 200 || !Array.isArray(reply?.results)) throw this.#unanswered(isWrite, status);
     return reply.results.map(decodeResult);
+  }
+
+  #notify(notice: Notice): void {
+    try {
+      this.#options.onNotice?.(notice);
+    } catch (error) {
+      // A rejected call would hide that its write is committed.
+      console.error("@cortexdb/client: onNotice has thrown an exception:", error);
+    }
   }
 
   /** Reads the Date header of a response. After a failure, the key has the client's own time. */
@@ -143,14 +192,17 @@ export class Http {
       const message = `could not ${action} ${this.#url}: ${reason}`;
       return new CortexError({ code, message, status, cause, ...fields });
     };
-    if (status === undefined && NOT_CONNECTED.test(inner?.code ?? "")) {
-      return error("08001", "connect to");
-    }
+    const isUnsent = NOT_CONNECTED.test(inner?.code ?? "") || NO_HANDSHAKE.test(reason);
+    if (status === undefined && isUnsent) return error("08001", "connect to");
     if (status !== undefined && status >= 400 && status < 500 && status !== 408) {
       return error("08004", "send the request to");
     }
-    if (!isWrite) return error("08006", "read the response of");
-    const hint = "Check whether the write was committed before you repeat it.";
+    const limit = /^UND_ERR_(HEADERS|BODY)_TIMEOUT$/.test(inner?.code ?? "")
+      ? 'Node.js waits 300 s for a response. Pass a "fetch" option with a longer timeout.'
+      : undefined;
+    if (!isWrite) return error("08006", "read the response of", { hint: limit });
+    const check = "Check whether the write was committed before you repeat it.";
+    const hint = limit ? `${check} ${limit}` : check;
     return error("40003", "read the outcome of a write from", { outcome: "unknown", hint });
   }
 }
@@ -163,6 +215,15 @@ function parseUrl(url: string | URL): URL {
     return new URL(url);
   } catch {
     throw error;
+  }
+}
+
+/** Returns the user or the password of a URL, or undefined if it has none. */
+function decoded(part: string): string | undefined {
+  try {
+    return decodeURIComponent(part) || undefined;
+  } catch {
+    throw invalid('the login in "url" has an invalid escape: write % as %25');
   }
 }
 

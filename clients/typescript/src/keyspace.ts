@@ -12,13 +12,14 @@ import {
   read,
   write,
 } from "./command.js";
-import { invalid, positive } from "./error.js";
+import { invalid, list, positive } from "./error.js";
 import { clause, cortexql, type Where } from "./filter.js";
+import { derivedIndexName } from "./index-name.js";
 import { type Json, stringify } from "./json.js";
 import { allItems, PAGE_SIZE, type Page, type PageOptions } from "./page.js";
 import { cortexqlField, cortexqlName, type Path, quoteName } from "./quote.js";
 import { type Bind, batches, lastOfEachKey, type Statement, statement } from "./statement.js";
-import { bytesText, durationText, keyText, type Row } from "./values.js";
+import { bytesText, durationText, exactInteger, keyText, type Row } from "./values.js";
 
 export interface Entry<T> {
   key: string;
@@ -78,7 +79,7 @@ export class Keyspace<T = Json | Uint8Array, M extends Mode = "promise"> {
   /** Returns the value of each key, in the order of `keys`. */
   getMany(keys: readonly string[], options: CallOptions = {}): Returned<M, (T | undefined)[]> {
     return this.#run(options, () => {
-      const wanted = keys.map(keyText);
+      const wanted = list("keys", keys).map(keyText);
       return {
         batches: batches(wanted, (part) => [
           statement((bind) => `${this.#in} SCAN ALL | WHERE key IN (${part.map(bind).join(",")})`),
@@ -118,7 +119,7 @@ export class Keyspace<T = Json | Uint8Array, M extends Mode = "promise"> {
   putMany(entries: readonly Entry<T>[], options: ExpiryOptions = {}): Returned<M, void> {
     const { ttlMs } = options;
     return this.#run(options, () => {
-      const encoded = entries.map(({ key, value }) =>
+      const encoded = list("entries", entries).map(({ key, value }) =>
         value instanceof Uint8Array
           ? ([keyText(key), null, bytesText(value)] as const)
           : ([keyText(key), stringify(value), null] as const),
@@ -161,7 +162,7 @@ export class Keyspace<T = Json | Uint8Array, M extends Mode = "promise"> {
   increment(key: string, by: number | bigint = 1, options: CallOptions = {}): Returned<M, bigint> {
     return this.#run(options, () =>
       write(
-        (bind) => `${this.#in} INCR ${bind(keyText(key))} BY ${bind(stringify(by))}`,
+        (bind) => `${this.#in} INCR ${bind(keyText(key))} BY ${bind(stringify(exactInteger(by)))}`,
         ({ rows }) => rows[0]?.value as bigint,
       ),
     );
@@ -177,11 +178,11 @@ export class Keyspace<T = Json | Uint8Array, M extends Mode = "promise"> {
     );
   }
 
-  /** Returns the remaining milliseconds: Infinity without expiry, undefined for a missing key. */
+  /** Returns whole milliseconds: Infinity without expiry, and undefined for a missing key. */
   ttl(key: string, options: CallOptions = {}): Returned<M, number | undefined> {
     // TTL returns an interval, whose text depends on the session.
     const text = (bind: Bind) =>
-      `SELECT extract(epoch FROM expires_at - statement_timestamp()) * 1000 AS ms
+      `SELECT ceil(extract(epoch FROM expires_at - statement_timestamp()) * 1000) AS ms
        FROM ${quoteName(this.name)} WHERE key = ${bind(keyText(key))}`;
     return this.#run(options, () => ({
       ...read(text, ({ rows: [row] }) => row && Number(row.ms ?? Number.POSITIVE_INFINITY)),
@@ -221,7 +222,9 @@ export class Keyspace<T = Json | Uint8Array, M extends Mode = "promise"> {
   /** Creates an index for filters on a field. `unique` needs a keyspace on one shard. */
   createIndex(path: Path, options: IndexOptions & { unique?: boolean } = {}): Returned<M, void> {
     return this.#run(options, () => {
-      const index = `${options.unique ? "UNIQUE " : ""}INDEX${indexName(options, cortexqlName)}`;
+      const derived = derivedIndexName(this.name, options.unique ? "unique" : "btree", path);
+      const name = indexName(options, derived, cortexqlName);
+      const index = `${options.unique ? "UNIQUE " : ""}INDEX${name}`;
       const text = `CREATE ${index} ON ${cortexqlName(this.name)} ${cortexqlField(path)}`;
       return write(() => text, nothing);
     });

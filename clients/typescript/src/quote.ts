@@ -8,7 +8,7 @@ import { invalid } from "./error.js";
 export type Path = string | readonly (string | number)[];
 
 /** SQL would truncate a longer name, and could then refer to another object. */
-const NAME_BYTES_MAX = 63;
+export const NAME_BYTES_MAX = 63;
 
 function checkedName(name: string): string {
   const nBytes = typeof name === "string" ? new TextEncoder().encode(name).length : 0;
@@ -38,7 +38,8 @@ export function sqlString(text: string): string {
   return text.includes("\\") ? `E${quoted.replaceAll("\\", "\\\\")}` : quoted;
 }
 
-function steps(path: Path): readonly (string | number)[] {
+/** Returns the checked names and positions of a path. */
+export function steps(path: Path): readonly (string | number)[] {
   const list = typeof path === "string" ? [path] : path;
   const isStep = (step: string | number) =>
     typeof step === "string" ? !step.includes("\0") : Number.isSafeInteger(step) && step >= 0;

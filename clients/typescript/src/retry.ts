@@ -26,7 +26,8 @@ export async function retrying<T>(
   }
 }
 
-function pause(ms: number, signal?: AbortSignal): Promise<void> {
+/** Waits, or rejects with the reason of the signal. */
+export function pause(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
     const abort = () => {

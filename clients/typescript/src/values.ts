@@ -1,7 +1,7 @@
 // Converts between JavaScript values and the parameters and rows of the HTTP API.
 
 import { invalid, positive } from "./error.js";
-import { dateText } from "./json.js";
+import { dateText, stringify } from "./json.js";
 
 export type Vector = readonly number[] | Float32Array | Float64Array;
 
@@ -34,13 +34,51 @@ export interface WireResult {
   row_count: number | null;
 }
 
+/** The limit of CortexQL, which the SQL of `putMany` does not check. */
+const TTL_MS_MAX = 36_500 * 86_400_000;
+
 /** Returns a parameter in the form that the server converts by the parameter's type. */
 export function encodeParameter(value: unknown): unknown {
+  if (!Array.isArray(value)) return sqlText(value) ?? exactInteger(value);
+  // The server reads a list as JSON where the statement needs JSON, and would store the text of
+  // NaN or of bytes as a string. It rejects the text of an SQL array there.
+  return lacksJsonForm(value) ? arrayText(value) : value.map(encodeElement);
+}
+
+function encodeElement(value: unknown): unknown {
+  return Array.isArray(value) ? value.map(encodeElement) : (sqlText(value) ?? value);
+}
+
+/** Returns the text of a value that JSON cannot represent, and undefined for any other value. */
+function sqlText(value: unknown): string | undefined {
   if (typeof value === "number" && !Number.isFinite(value)) return String(value);
   if (value instanceof Uint8Array) return bytesText(value);
-  if (value instanceof Date) return dateText(value);
-  if (Array.isArray(value)) return value.map(encodeParameter);
-  return value;
+  return value instanceof Date ? timestampText(value) : undefined;
+}
+
+function lacksJsonForm(value: unknown): boolean {
+  if (Array.isArray(value)) return value.some(lacksJsonForm);
+  return value instanceof Uint8Array || (typeof value === "number" && !Number.isFinite(value));
+}
+
+function arrayText(value: unknown): string {
+  if (value === null) return "NULL";
+  if (Array.isArray(value)) return `{${Array.from(value, arrayText).join(",")}}`;
+  const text = sqlText(value) ?? (typeof value === "string" ? value : stringify(value));
+  return `"${text.replace(/["\\]/g, "\\$&")}"`;
+}
+
+/** PostgreSQL reads neither the signed years of ISO 8601 nor the year 0. */
+function timestampText(date: Date): string {
+  const rest = dateText(date).replace(/^[+-]?\d+/, "");
+  const year = date.getUTCFullYear();
+  return `${String(year > 0 ? year : 1 - year).padStart(4, "0")}${rest}${year > 0 ? "" : " BC"}`;
+}
+
+/** Converts a number in the range of SQL's bigint, because `stringify` may give it a fraction. */
+export function exactInteger(value: unknown): unknown {
+  const fits = typeof value === "number" && Number.isInteger(value) && Math.abs(value) <= 2 ** 63;
+  return fits ? BigInt(value) : value;
 }
 
 /** Returns a key or an ID. A NULL would silently match no row. */
@@ -50,7 +88,8 @@ export function keyText(key: string): string {
 }
 
 export function durationText(ms: number): string {
-  return `${positive("ttlMs", ms)} milliseconds`;
+  if (positive("ttlMs", ms) <= TTL_MS_MAX) return `${ms} milliseconds`;
+  throw invalid(`"ttlMs" must be at most ${TTL_MS_MAX}, but is ${ms}`);
 }
 
 export function vectorText(vector: Vector): string {
@@ -72,7 +111,13 @@ export function bytesText(bytes: Uint8Array): string {
   return `\\x${Array.from(bytes, (byte) => HEX[byte]).join("")}`;
 }
 
+/** Reads both formats of the setting `bytea_output`. */
 function parseBytes(text: string): Uint8Array {
+  if (!text.startsWith("\\x")) {
+    const decode = (it: string) =>
+      it.length === 4 ? Number.parseInt(it.slice(1), 8) : it.charCodeAt(0);
+    return Uint8Array.from(text.match(/\\[0-7]{3}|\\\\|./gs) ?? [], decode);
+  }
   const byte = (_: unknown, at: number) => Number.parseInt(text.slice(2 + 2 * at, 4 + 2 * at), 16);
   return Uint8Array.from({ length: text.length / 2 - 1 }, byte);
 }

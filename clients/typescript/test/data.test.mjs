@@ -27,6 +27,7 @@ test("conditions, counters and lifetimes apply to a key", async () => {
   assert.equal(await minutes("a"), 30);
   assert.deepEqual([await store.delete("a"), await store.delete("a")], [true, false]);
   assert.deepEqual([await store.ttl("a"), await store.expire("a", 1)], [undefined, false]);
+  assert.equal(await store.put("d", 1, { ttlMs: await store.ttl("c") }), true);
   await db.keyspace().put("lasting", 1);
   assert.equal(await db.keyspace().ttl("lasting"), Number.POSITIVE_INFINITY);
 });
@@ -93,6 +94,20 @@ test("filter selects the same documents in a keyspace, a search and a collection
   }
   assert.equal(await points.deleteWhere({ filter: n.gte(1) }), 2);
   assert.equal(keysOf(await all(points.scan({ pageSize: 2 }))), "cde");
+});
+
+test("repeated createIndex has no effect, and names the index as the Python client does", async () => {
+  const store = await db.createKeyspace("indexed");
+  const points = await db.createCollection("é".repeat(30), { dimensions: 1, index: "flat" });
+  for (const _ of [1, 2]) {
+    await store.createIndex("b");
+    await points.createIndex("b");
+    await points.createTextIndex([`a"\n${"b".repeat(60)}`, 0]);
+  }
+  const text = "SELECT indexname FROM pg_indexes WHERE tablename IN ($1, $2) AND indexname !~ 'pkey'";
+  const names = (await db.query(text, [store.name, points.name])).rows.map((it) => it.indexname);
+  assert.equal(names.filter((name) => /_[0-9a-f]{12}$/.test(name)).length, 3);
+  assert(names.includes(`${"é".repeat(25)}_d20ff3417ba8`), names.join());
 });
 
 test("odd names, keys and fields stay data in a keyspace", async () => {

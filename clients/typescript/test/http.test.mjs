@@ -59,6 +59,58 @@ test("refused connection fails with 08001", async () => {
   }
 });
 
+test("failed TLS handshake fails with 08001", async () => {
+  const call = new CortexClient({ url: url.replace("http:", "https:") }).query("");
+  await assert.rejects(call, { code: "08001", outcome: "not_committed" });
+});
+
+test("exception in onNotice does not reject a committed call", async (t) => {
+  const logged = t.mock.method(console, "error", () => {});
+  const client = new CortexClient({ url, onNotice: () => assert.fail() });
+  assert.equal((await client.query("DO $$ BEGIN RAISE NOTICE 'a'; END $$")).command, "DO");
+  assert.equal(logged.mock.callCount(), 1);
+});
+
+test("more calls than the server has connections all succeed", async () => {
+  const kv = db.keyspace();
+  await kv.put("crowded", 0);
+  const calls = Array.from({ length: 400 }, () => kv.increment("crowded"));
+  const controller = new AbortController();
+  const waiting = kv.increment("crowded", 1, controller);
+  controller.abort(new RangeError());
+  await assert.rejects(waiting, RangeError);
+  await Promise.all(calls);
+  assert.equal(await kv.get("crowded"), 400);
+});
+
+test("request that a busy server has rejected is sent again", async () => {
+  let nBusy = 3;
+  const busy = () =>
+    Response.json({ error: { code: "53300" } }, { status: 503, headers: { "Retry-After": "0" } });
+  const flaky = async (address, init) => (nBusy-- > 0 ? busy() : fetch(address, init));
+  const client = new CortexClient({ url, fetch: flaky, maxAttempts: 2 });
+  await assert.rejects(client.query("SELECT 1"), { code: "53300", outcome: "not_committed" });
+  assert.equal((await client.query("SELECT 1")).rowCount, 1);
+});
+
+test("timeout of Node.js names its remedy", async () => {
+  const cause = { code: "UND_ERR_HEADERS_TIMEOUT" };
+  const client = new CortexClient({ url, fetch: () => Promise.reject(new TypeError("", { cause })) });
+  await assert.rejects(client.query("SELECT 1"), { code: "40003", hint: /300 s/ });
+});
+
+test("error of a script that can commit is unknown", async () => {
+  for (const [text, outcome] of [
+    ["SELECT 1; COMMIT; SELECT 1 / 0", "unknown"],
+    ["BEGIN; -- a\nend; SELECT 1 / 0", "unknown"],
+    ["DO $$ BEGIN COMMIT; PERFORM 1 / 0; END $$", "unknown"],
+    ["DO $$ BEGIN PERFORM 1 / 0; END $$", "not_committed"],
+    ["SELECT CASE WHEN true THEN 1 END; SELECT 1 / 0", "not_committed"],
+  ]) {
+    await assert.rejects(db.query(text), { code: "22012", outcome }, text);
+  }
+});
+
 test("abort is unknown only for a write that was sent", async (t) => {
   let controller;
   const reason = new RangeError();
