@@ -281,7 +281,7 @@ class Sql(Case):
                 db.execute(statement)
         self.assertEqual(db.query("SELECT count(*), ';' AS a FROM several;"), [{"count": 0, "a": ";"}])
 
-    def test_statement_with_a_semicolon_reports_a_failed_or_lost_commit(self):
+    def test_statement_without_parameters_reports_a_failed_or_lost_commit(self):
         with self.fails("40001", cortexdb.TransactionConflict):
             db.execute("INSERT INTO failures VALUES ('40001');")
         with losing_reply_to(b"marked") as url, cortexdb.connect(url) as lossy:

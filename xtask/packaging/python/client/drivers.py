@@ -7,7 +7,7 @@ import json
 import struct
 import threading
 import time
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 import psycopg
@@ -91,9 +91,21 @@ def _prepare(statement: Statement, options: dict[str, Any]) -> bool | None:
     return False if statement.is_from_caller and "prepare_threshold" not in options else None
 
 
-def _needs_pipeline(statement: Statement) -> bool:
-    """True if psycopg would otherwise use the simple protocol, which runs several statements."""
-    return statement.is_from_caller and not statement.parameters and ";" in statement.text
+class _Cursor(psycopg.RawCursor[Any]):
+    """Always uses the extended protocol, in which the server rejects several statements.
+
+    The only public way is pipeline mode, in which psycopg can lose the error of a commit.
+    """
+
+    def _execute_send(self, query: Any, **options: Any) -> None:
+        super()._execute_send(query, **{**options, "force_extended": True})
+
+
+class _AsyncCursor(psycopg.AsyncRawCursor[Any]):
+    """The asynchronous counterpart of `_Cursor`."""
+
+    def _execute_send(self, query: Any, **options: Any) -> None:
+        super()._execute_send(query, **{**options, "force_extended": True})
 
 
 class Driver(Protocol):
@@ -135,14 +147,13 @@ class BlockingDriver:
 
     async def execute(self, connection: psycopg.Connection[Any], statement: Statement) -> Result:
         # Other cursor classes would read a "%" in a name as a placeholder.
-        with psycopg.RawCursor(connection) as cursor:
+        with _Cursor(connection) as cursor:
             text, prepare = statement.text.encode(), _prepare(statement, self._options)
             if statement.copy_data is not None:
                 with cursor.copy(text) as copy:
                     copy.write(statement.copy_data)
             else:
-                with connection.pipeline() if _needs_pipeline(statement) else nullcontext():
-                    cursor.execute(text, statement.parameters, prepare=prepare)
+                cursor.execute(text, statement.parameters, prepare=prepare)
             return results.read(cursor, statement)
 
     async def sleep(self, seconds: float) -> None:
@@ -175,14 +186,13 @@ class AsyncDriver:
     async def execute(
         self, connection: psycopg.AsyncConnection[Any], statement: Statement
     ) -> Result:
-        async with psycopg.AsyncRawCursor(connection) as cursor:
+        async with _AsyncCursor(connection) as cursor:
             text, prepare = statement.text.encode(), _prepare(statement, self._options)
             if statement.copy_data is not None:
                 async with cursor.copy(text) as copy:
                     await copy.write(statement.copy_data)
             else:
-                async with connection.pipeline() if _needs_pipeline(statement) else nullcontext():
-                    await cursor.execute(text, statement.parameters, prepare=prepare)
+                await cursor.execute(text, statement.parameters, prepare=prepare)
             return results.read(cursor, statement)
 
     async def sleep(self, seconds: float) -> None:
