@@ -8,8 +8,13 @@ use bytes::Bytes;
 use super::{
     block::{Block, Tables},
     centroids::Ordered,
+    lists::List,
+    segment::Segment,
 };
-use crate::kernels::lookup::{LANES, vectorized};
+use crate::{
+    Result,
+    kernels::lookup::{LANES, vectorized},
+};
 
 /// The slots of a block are prefetched this many blocks before a mask tests them.
 const SLOTS_AHEAD: usize = 6;
@@ -58,6 +63,26 @@ impl Mask {
 #[inline(always)]
 fn lanes_where(holds: impl Fn(usize) -> bool) -> u32 {
     (0..LANES).fold(0, |all, lane| all | u32::from(holds(lane)) << lane)
+}
+
+/// Estimates from a list's first block how many of its entries are within the limit, which leaves out
+/// the centroid's score.
+pub(super) fn count_within(
+    list: &List,
+    segment: &Segment,
+    tables: &Tables,
+    limit: f32,
+) -> Result<f32> {
+    let (stored, size) = (list.read(segment, true)?, tables.block_bytes());
+    let first = stored.get(..size).or(list.tail.bytes.get(..size)).map(Block);
+    let estimates = first.map(|block| {
+        vectorized(
+            #[inline(always)]
+            || block.estimates(tables, 0.0, block),
+        )
+    });
+    let n_within = estimates.iter().flatten().filter(|it| **it <= limit).count();
+    Ok((n_within * list.n_entries.div_ceil(LANES)) as f32)
 }
 
 /// Adds the entries to `pool` that are in the mask and within the limit.

@@ -12,7 +12,7 @@ use super::{
     centroids::Ordered,
     lists::Lists,
     record::{Irregular, Record, dot},
-    scan::{Candidate, Found, Mask, Probed, scan_lists},
+    scan::{Candidate, Found, Mask, Probed, count_within, scan_lists},
     segment::{CHECKSUM_BYTES, Segment},
 };
 use crate::{
@@ -26,6 +26,10 @@ const ENTRIES_PER_ROOT: f32 = 8.0;
 /// It also scans this multiple of the mean position of its results.
 const PATIENCE: f32 = 6.0;
 const FILTERED_PATIENCE: f32 = 7.5;
+
+/// A search that has rejected rows goes on while the next list probably has so many nearer matches.
+/// Its results may come from a list that is near only because of the rejected rows.
+const NEARER_MIN: f32 = 2.0;
 
 /// Records or lists that are fetched together, so that their cache misses overlap.
 const BATCH: usize = 8;
@@ -72,6 +76,8 @@ struct Scan<'a> {
     best: BinaryHeap<Ordered>,
     ceilings: BinaryHeap<Ordered>,
     statistics: Statistics,
+    /// True if a filter or the snapshot may have excluded nearer rows.
+    has_rejected: bool,
 }
 
 impl Ivf {
@@ -94,6 +100,7 @@ impl Ivf {
             best,
             ceilings,
             statistics,
+            has_rejected: search.filter.is_some(),
         };
         scan.statistics.strategy = match search.filter {
             Some(keys) if keys.len() <= DIRECT_MAX.min(search.exact_below).max(search.k) => {
@@ -167,7 +174,9 @@ impl Scan<'_> {
     }
 
     fn rescore(&mut self, found: &[Found]) -> Result<()> {
-        self.score(&self.matching(found))
+        let matching = self.matching(found);
+        self.has_rejected |= matching.len() < found.len();
+        self.score(&matching)
     }
 
     fn score(&mut self, matching: &[(Found, u64)]) -> Result<()> {
@@ -277,13 +286,14 @@ impl Scan<'_> {
             (0, (n_least / effort / 5.0).max(32.0 * self.search.k as f32));
         let mut seen = HashSet::with_capacity(8 * self.n_best());
         let (mut pool, mut batch) = (Vec::new(), Vec::with_capacity(BATCH));
+        let mut peeked = None;
         loop {
             let limit = self.limit();
             pool.clear();
             loop {
                 while batch.len() < BATCH
                     && (n_scanned as f32) < n_wanted
-                    && let Some((number, score)) = ranking.next()
+                    && let Some((number, score)) = peeked.take().or_else(|| ranking.next())
                 {
                     let list = &lists.lists[number];
                     let square = match metric {
@@ -308,7 +318,18 @@ impl Scan<'_> {
                 batch.clear();
             }
             self.rescore_best(&mut pool, &mut seen)?;
-            let n_needed = n_least.max(patience * self.depth());
+            let mut n_needed = n_least.max(patience * self.depth());
+            if n_scanned as f32 >= n_needed && self.has_rejected {
+                peeked = ranking.next();
+                if let Some((number, score)) = peeked {
+                    let (list, limit) = (&lists.lists[number], self.limit() - score);
+                    let n_nearer = count_within(list, segment, &ranking.tables, limit)?;
+                    let n_matching = filter.map_or(n_open, KeySet::len);
+                    if n_nearer * n_matching as f32 >= NEARER_MIN * n_open as f32 {
+                        n_needed = 2.0 * n_scanned as f32;
+                    }
+                }
+            }
             if n_scanned as f32 >= n_needed || (n_scanned as f32) < n_wanted {
                 self.statistics.n_candidates += n_scanned;
                 return Ok(());

@@ -149,6 +149,25 @@ fn recall_holds_for_each_metric_width_offset_and_filter() {
     }
 }
 
+/// Each of several shards searches with a part of the effort.
+#[test]
+fn recall_holds_if_a_filter_or_a_snapshot_rejects_the_rows_near_the_query() {
+    let mut random = StdRng::seed_from_u64(7);
+    let mut normal = move || (0..12).map(|_| random.random_range(0.0..1.0)).sum::<f32>() - 6.0;
+    let topic = |n: u8| Vec::from_iter((0..64).map(|_| 2.0 * normal() + f32::from(n / 40)));
+    let topics = Vec::from_iter((0..80).map(topic));
+    let row = |n: usize| Vec::from_iter(topics[n % 80].iter().map(|x| x + normal()));
+    let rows = Vec::from_iter((0..16_000).map(row));
+    let (mut indexed, far) = (Indexed::new(Metric::L2, &rows), |key: &u64| key % 80 >= 40);
+    let (keys, search) =
+        (KeySet::from_iter((0..16_000).filter(far)), Search { k: 8, effort: 0.4, ..TOP_10 });
+    let (filtered, _) = indexed.measure(&rows[..40], Search { filter: Some(&keys), ..search });
+    // The deleted rows stay in the lists for an older reader.
+    indexed.rows.extract_if(.., |key, _| !far(key)).for_each(|it| indexed.ivf.remove(it.0, 2));
+    let (deleted, _) = indexed.measure(&rows[..40], search);
+    assert!(filtered >= 0.94 && deleted >= 0.94, "{filtered}, {deleted}");
+}
+
 #[test]
 fn lists_split_and_merge_when_other_topics_replace_half_of_the_rows() {
     let mut indexed = Indexed::new(Metric::Cosine, &clustered(64, 0, 30_000));
