@@ -93,6 +93,7 @@ impl Environment<'_> {
                 enums: self.enum_types(),
                 row_types: Some(self.catalog()),
                 row_handles: Some(self.functions.effects.row_handles.clone()),
+                object_oids: Some(Arc::downgrade(self.functions) as _),
                 ..self.settings.value_settings().clone()
             },
             transaction_micros: now,

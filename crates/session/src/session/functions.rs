@@ -25,7 +25,7 @@ use cortex_session_api::{
 };
 use cortex_shard_api::{
     Datum, Oid, ShardId, SqlType, ValueError, ValueErrorKind, advisory::AdvisoryEntry,
-    client::SequenceValues, value::ValueSettings,
+    client::SequenceValues, value::ValueSettings, value::row_type::ObjectOids,
 };
 use cortex_system_catalog::{
     functions,
@@ -244,8 +244,7 @@ impl SessionHandle {
 
     /// Resolves a name as the input of an OID alias type such as `regclass`.
     pub fn object_oid(&self, ty: SqlType, name: &str) -> Result<u32, PgError> {
-        let signature = format!("{}(text)", ty.catalog_name());
-        match functions::call(self, &signature, &[Datum::Text(name.into())])? {
+        match self.oid_of(ty, name)? {
             Datum::Oid(oid) => Ok(oid),
             _ => Err(ValueError::invalid_text(ty.sql_name(), name).into()),
         }
@@ -297,6 +296,12 @@ impl SessionHandle {
             return Err(ValueError::new(ValueErrorKind::ReadOnlyTransaction, message));
         }
         Ok(())
+    }
+}
+
+impl ObjectOids for SessionHandle {
+    fn oid_of(&self, ty: SqlType, name: &str) -> Result<Datum, ValueError> {
+        functions::call(self, &format!("{}(text)", ty.catalog_name()), &[Datum::Text(name.into())])
     }
 }
 

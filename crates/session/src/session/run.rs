@@ -348,6 +348,7 @@ impl SqlSession for Session {
             enums,
             row_types: Some(self.catalog()),
             row_handles: Some(self.functions.effects.row_handles.clone()),
+            object_oids: Some(Arc::downgrade(&self.functions) as _),
             ..self.settings.value_settings().clone()
         }
     }

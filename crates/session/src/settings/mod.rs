@@ -685,6 +685,7 @@ impl Settings {
                 enums: Default::default(),
                 row_types: None,
                 row_handles: None,
+                object_oids: None,
                 now_micros: 0,
             },
             statement_timeout: timeout(self.milliseconds("statement_timeout")),

@@ -223,6 +223,9 @@ pub struct ValueSettings {
     /// The handles for `ctid`. Only the session of a client has them.
     #[doc(hidden)]
     pub row_handles: Option<std::sync::Arc<tid::RowHandles>>,
+    /// The session, for fields such as a `regclass`. Weak, because its cursors keep settings.
+    #[doc(hidden)]
+    pub object_oids: Option<std::sync::Weak<dyn row_type::ObjectOids>>,
     /// The statement's now(), for 'now', 'today'; microseconds since 1970-01-01 UTC.
     pub now_micros: i64,
 }
@@ -265,6 +268,7 @@ impl Default for ValueSettings {
             enums: EnumTypes::default(),
             row_types: None,
             row_handles: None,
+            object_oids: None,
             now_micros: 0,
         }
     }

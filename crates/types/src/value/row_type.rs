@@ -78,6 +78,20 @@ pub trait RowTypes: Debug + Send + Sync {
     fn row_fields(&self, id: RowTypeId) -> Option<Vec<RowField>>;
 }
 
+/// Resolves the names in fields of types such as `regclass`.
+#[doc(hidden)]
+pub trait ObjectOids: Send + Sync {
+    /// Returns a `Datum::Oid`.
+    fn oid_of(&self, ty: SqlType, name: &str) -> Result<Datum, ValueError>;
+}
+
+/// True if a value of this type, or one of its fields at any depth, is named by a session.
+#[doc(hidden)]
+pub fn has_names(ty: TypeMod, types: &dyn RowTypes) -> bool {
+    let fields = RowTypeId::of(ty).and_then(|id| types.row_fields(id)).unwrap_or_default();
+    ty.ty.is_named_by_session() || fields.iter().any(|it| has_names(it.ty, types))
+}
+
 /// Returns the fields of a named row type.
 pub fn fields_of(ty: TypeMod, settings: &ValueSettings) -> Result<Vec<RowField>, ValueError> {
     let found = RowTypeId::of(ty).and_then(|id| settings.row_types.as_ref()?.row_fields(id));
@@ -135,7 +149,7 @@ fn parse_row(
             field_text(rest, &[',', ')']).ok_or_else(|| malformed("Unexpected end of input."))?;
         values.push(match after.len() == rest.len() {
             true => Datum::Null,
-            false => text::parse_with_typmod(field.ty, &value, settings)?,
+            false => parse_field(field.ty, &value, settings)?,
         });
         rest = after;
     }
@@ -144,6 +158,31 @@ fn parse_row(
         Some(_) => Err(malformed("Junk after right parenthesis.")),
         None => Err(malformed("Too many columns.")),
     }
+}
+
+/// Parses the text of one field of a row.
+#[doc(hidden)]
+pub fn parse_field(
+    ty: TypeMod,
+    written: &str,
+    settings: &ValueSettings,
+) -> Result<Datum, ValueError> {
+    let element = ty.ty.element().unwrap_or(ty.ty);
+    let session = settings.object_oids.as_ref().filter(|_| element.names_object());
+    let Some(session) = session.and_then(|it| it.upgrade()) else {
+        return text::parse_with_typmod(ty, written, settings);
+    };
+    if ty.ty == element {
+        return session.oid_of(element, written);
+    }
+    let mut array = text::array::parse(SqlType::Text, written, settings)?;
+    array.element = element;
+    for value in &mut array.elements {
+        if let Datum::Text(name) = value {
+            *value = session.oid_of(element, name)?;
+        }
+    }
+    Ok(Datum::Array(Box::new(array)))
 }
 
 /// Reads a field up to its delimiter. Returns it without quotes, and the remaining text.

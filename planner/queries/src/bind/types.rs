@@ -9,7 +9,11 @@ use cortex_functions::{
 };
 use cortex_shard_api::{
     Datum, SqlType, TypeMod,
-    value::{self, Numeric, ValueSettings, row_type::RowTypeId, text},
+    value::{
+        self, Numeric, ValueSettings,
+        row_type::{self, RowTypeId},
+        text,
+    },
 };
 use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, DateTimeField, ExactNumberInfo, Expr, Interval,
@@ -473,7 +477,7 @@ impl Binder<'_> {
             let oid = oid.map_err(|error| error.at(position))?;
             return Ok(TypedExpr::new(Kind::Literal(Datum::Oid(oid)), to).at(position));
         }
-        if ty.is_named_by_session() || ty == SqlType::Void {
+        if row_type::has_names(to, &*self.namespace.catalog) || ty == SqlType::Void {
             // Names are looked up by the session when the statement runs.
             let literal = self.stored_object_name(&literal, to.ty).map_or(literal, Into::into);
             let arg = TypedExpr::literal(Datum::Text(literal), SqlType::Text).at(position);

@@ -71,6 +71,7 @@ impl Header {
             // Values of enum types are read in the gateway.
             row_types: None,
             row_handles: None,
+            object_oids: None,
             enums: Default::default(),
         };
         let (transaction_micros, statement_micros) =

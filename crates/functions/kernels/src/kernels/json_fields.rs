@@ -5,7 +5,6 @@ use cortex_shard_api::{
     value::{
         array::{DIMENSIONS_MAX, too_many_dimensions},
         record, row_type,
-        text::parse_with_typmod,
     },
 };
 
@@ -80,7 +79,7 @@ pub(super) fn converted(
             let is_json = !has_only_text
                 && matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Json | SqlType::Jsonb);
             match input_text(value, is_json, ty.ty.element().is_some())? {
-                Datum::Text(input) => parse_with_typmod(ty, &input, settings),
+                Datum::Text(input) => row_type::parse_field(ty, &input, settings),
                 _ => Ok(Datum::Null),
             }
         }
