@@ -43,7 +43,7 @@ fn result_type(
 ) -> Result<TypeMod, PlanError> {
     let ty = written.ty.ty;
     if constant(written).is_none()
-        || ty.element().unwrap_or(ty) == SqlType::Record
+        || matches!(ty.element().unwrap_or(ty), SqlType::Record | SqlType::Enum(_))
         || ty.is_named_by_session()
     {
         let hint = "Return jsonb or text, and convert the result.";
