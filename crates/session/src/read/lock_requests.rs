@@ -6,7 +6,10 @@ use std::{
 };
 
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::query::{LockStrength, LockWait};
+use cortex_planner::{
+    catalog::Table,
+    query::{LockStrength, LockWait},
+};
 use cortex_shard_api::{
     LogIndex, ShardError, ShardId, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, RequestContext, WaitPolicy},
@@ -42,15 +45,21 @@ pub(crate) struct TableLocks<'t> {
 /// A shard, the tables of its request, and the positions of their rows.
 pub(crate) type ShardLocks<'t> = (ShardId, Vec<TableLocks<'t>>, Vec<usize>);
 
-/// Groups rows by the member of a family that stores them.
+/// Returns the position in the family of the table that stores a row, and that table.
+pub(crate) fn storing<'t>(table: &'t Table, key: &[u8]) -> (usize, &'t Arc<TableDescriptor>) {
+    (table.family.as_ref().map_or(0, |it| it.member_of_key(key)), table.storing(key))
+}
+
+/// Groups rows by the member of a family that stores them. The members have the order in which writes
+/// lock them, which avoids deadlocks.
 pub(crate) fn by_table<'t>(
-    storing: impl Fn(&[u8]) -> &'t Arc<TableDescriptor>,
+    storing: impl Fn(&[u8]) -> (usize, &'t Arc<TableDescriptor>),
     targets: Vec<Target>,
 ) -> Targets<'t> {
     let mut groups = BTreeMap::new();
     for target in targets {
-        let own = storing(&target.1);
-        groups.entry(own.oid).or_insert_with(|| (own, Vec::new())).1.push(target);
+        let (member, own) = storing(&target.1);
+        groups.entry(member).or_insert_with(|| (own, Vec::new())).1.push(target);
     }
     groups.into_values().collect()
 }

@@ -36,9 +36,23 @@ pub(super) struct KeySet {
 impl KeySet {
     /// Returns false if the set already has the key.
     pub fn insert(&mut self, key: &[u8]) -> Result<bool, PgError> {
+        Ok(self.insert_hash(self.hash(key)).map_err(|error| ValueError::temporary_file(&error))?)
+    }
+
+    pub fn contains(&self, key: &[u8]) -> Result<bool, PgError> {
+        let hash = self.hash(key);
+        let is_spilled =
+            self.is_spilled(hash).map_err(|error| ValueError::temporary_file(&error))?;
+        Ok(is_spilled || self.recent.contains(&hash))
+    }
+
+    fn hash(&self, key: &[u8]) -> u128 {
         let half = |part: u8| u128::from(self.hasher.hash_one((part, key)));
-        let hash = half(0) << 64 | half(1);
-        Ok(self.insert_hash(hash).map_err(|error| ValueError::temporary_file(&error))?)
+        half(0) << 64 | half(1)
+    }
+
+    fn is_spilled(&self, hash: u128) -> io::Result<bool> {
+        self.runs.iter().try_fold(false, |is_found, run| Ok(is_found || run.contains(hash)?))
     }
 
     fn insert_hash(&mut self, hash: u128) -> io::Result<bool> {
@@ -46,12 +60,7 @@ impl KeySet {
             cortex_limits::threads::hand_over();
             self.spill()?;
         }
-        for run in &self.runs {
-            if run.contains(hash)? {
-                return Ok(false);
-            }
-        }
-        Ok(self.recent.insert(hash))
+        Ok(!self.is_spilled(hash)? && self.recent.insert(hash))
     }
 
     fn spill(&mut self) -> io::Result<()> {

@@ -45,7 +45,14 @@ pub(super) async fn attempt_merge(
         }
         let mut by_action = vec![Vec::new(); merge.actions.len()];
         for row in rows {
-            by_action[checked_action(merge, &row, &mut changed)?].push(row);
+            let action = checked_action(merge, &row, &mut changed)?;
+            if let Some(parts) = run.parts.as_ref().filter(|it| it.are_several())
+                && !matches!(merge.actions[action].change, MergeChange::Insert(_))
+                && parts.has_changed(&identity(&row)?.0)?
+            {
+                return Err(affected_twice());
+            }
+            by_action[action].push(row);
         }
         let mut steps: Vec<_> = merge.actions.iter().zip(by_action).collect();
         // Keys are freed before they are taken.
@@ -80,11 +87,14 @@ pub(super) fn checked_action(
         return Err(PgError::new(SqlState::INSUFFICIENT_PRIVILEGE, message));
     }
     if !matches!(action.change, MergeChange::Insert(_)) && !changed.insert(&identity(row)?.0)? {
-        let message = "MERGE command cannot affect row a second time";
-        return Err(PgError::new(SqlState::CARDINALITY_VIOLATION, message)
-            .with_hint("Ensure that not more than one source row matches any one target row."));
+        return Err(affected_twice());
     }
     Ok(number)
+}
+
+pub(super) fn affected_twice() -> PgError {
+    PgError::new(SqlState::CARDINALITY_VIOLATION, "MERGE command cannot affect row a second time")
+        .with_hint("Ensure that not more than one source row matches any one target row.")
 }
 
 async fn apply(

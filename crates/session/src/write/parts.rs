@@ -129,6 +129,10 @@ impl Parts {
         self.changed.as_ref().map_or(Ok(true), |changed| changed.lock().insert(key))
     }
 
+    pub fn has_changed(&self, key: &Key) -> Result<bool, PgError> {
+        self.changed.as_ref().map_or(Ok(false), |changed| changed.lock().contains(key))
+    }
+
     /// Registers a write request, and returns its place in the statement.
     pub fn before_write(&self, shard: ShardId, table: &TableDescriptor) -> Option<StatementPart> {
         self.held.as_ref()?.lock().insert(shard, table.oid);

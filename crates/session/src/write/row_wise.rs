@@ -31,7 +31,7 @@ use cortex_shard_api::{
 use super::{
     defaults::{RowMaker, single_row},
     key_set::KeySet,
-    merge::checked_action,
+    merge::{affected_twice, checked_action},
     policy::check_rows,
     request::{Attempt, WriteRun},
     row_writer::{RowWriter, already_modified},
@@ -43,7 +43,7 @@ use crate::{
     command::snapshot::open_everywhere,
     plans::plan::WritePlan,
     read::{
-        lock_requests::{TableLocks, request_table_locks},
+        lock_requests::{TableLocks, request_table_locks, storing},
         locking::RECHECKS_MAX,
     },
     routines::{
@@ -253,7 +253,11 @@ async fn apply(
         }
         writer.check_unwritten(&event)?;
     }
-    if is_modified { Err(already_modified(event.kind)) } else { Ok(()) }
+    match write {
+        _ if is_modified => Err(already_modified(event.kind)),
+        BoundWrite::Merge(_) => Err(affected_twice()),
+        _ => Ok(()),
+    }
 }
 
 /// The changes that the query of an UPDATE, DELETE or MERGE finds.
@@ -359,9 +363,9 @@ async fn lock_targets(
         let Some(target) = change.target.clone() else { continue };
         let claims = writer.claims.as_ref().filter(|_| change.stored.is_none());
         if claims.map_or(Ok(true), |parts| parts.claim(&target.0))? {
-            let table = writer.storing(&target.0);
+            let (member, table) = storing(&writer.table, &target.0);
             let targets = by_shard.entry(key::shard_of_key(table, &target.0)).or_default();
-            targets.push(((table.oid, change.event.kind), target, place));
+            targets.push(((member, change.event.kind), target, place));
         }
     }
     for (shard, mut targets) in by_shard {

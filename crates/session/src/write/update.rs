@@ -211,7 +211,7 @@ async fn lock_remaining(
             keys.push(identity(&row)?.0);
         }
         let unseen = keys.drain(..).map(|key| (0, key, LockRowsRequest::UNSEEN)).collect();
-        let stored = by_table(|key| run.storing(key).1, unseen);
+        let stored = by_table(|key| run.storing(key), unseen);
         for (shard, tables, _) in by_shard(stored, LockStrength::NoKeyUpdate) {
             request_table_locks(session, shard, tables, LockWait::Wait).await?;
         }

@@ -11,6 +11,27 @@ fn partitions_work_with_shards_indexes_and_policies() -> Result<()> {
     run(&mut cluster.connect(1)?, include_str!("features.txt"))
 }
 
+/// UPDATE uses this order too, so that the two do not deadlock.
+#[test]
+fn for_update_locks_partitions_in_the_order_of_their_bounds() -> Result<()> {
+    let cluster = ClusterServer::start(1, 1)?;
+    let (mut holder, mut other) = (cluster.connect(1)?, cluster.connect(1)?);
+    holder.simple(
+        "CREATE TABLE t (k int PRIMARY KEY) PARTITION BY LIST (k);
+         CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2);
+         CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1);
+         INSERT INTO t VALUES (1), (2)",
+    )?;
+    holder.simple("BEGIN")?;
+    for partition in ["t2", "t1"] {
+        holder.simple(&format!("SELECT FROM {partition} FOR UPDATE"))?;
+        let error = other.simple("SELECT FROM t FOR UPDATE NOWAIT").expect_err("a row is locked");
+        assert_eq!(error.code(), Some("55P03"));
+        assert!(error.to_string().contains(&format!("\"{partition}\"")), "{error}");
+    }
+    Ok(())
+}
+
 #[test]
 fn other_gateway_follows_each_change_of_the_partitions() -> Result<()> {
     let cluster = ClusterServer::start(2, 2)?;
