@@ -1,13 +1,10 @@
 //! Runs the actions of foreign keys in the gateway, so that they fire triggers and reach all shards.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_errors::PgError;
 use cortex_functions::row_checks::still_referenced;
-use cortex_planner::{
-    bind::write::updates_parent,
-    catalog::{Catalog, Table},
-};
+use cortex_planner::catalog::{Catalog, Table};
 use cortex_session_api::parse;
 use cortex_shard_api::{
     Datum, Oid, ShardError, SqlType, TableDescriptor,
@@ -33,9 +30,10 @@ pub(crate) struct Cascade {
     statement: KeyStatement,
     /// For RESTRICT, the error if the statement finds a child.
     violation: Option<Box<ShardError>>,
-    /// Set for a key that crosses shards, until its children have been looked for.
-    unprobed: Option<ForeignKey>,
-    has_no_children: bool,
+    /// The keys that cross shards, one for each partition, until their children have been looked for.
+    unprobed: Vec<ForeignKey>,
+    /// False while the statement is known to have no effect.
+    is_needed: bool,
 }
 
 /// A statement on the rows of a table that have one key. The key is its first parameters.
@@ -63,10 +61,43 @@ pub(super) fn without_actions(table: &Arc<TableDescriptor>, parent: Oid) -> Arc<
 impl Cascade {
     /// Returns the actions that a changed or deleted row causes.
     pub(super) fn all_of(catalog: &Catalog, event: &Event) -> Vec<Cascade> {
-        let keys = keys_to(catalog, &event.table);
-        keys.into_iter()
-            .filter_map(|(child, key)| Cascade::of(catalog, child, key, event))
-            .collect()
+        let keys = keys_to(catalog, &event.table).into_iter();
+        Cascade::of_keys(catalog, keys.map(|(child, key)| (child, key, event)))
+    }
+
+    /// Returns one action for each declared key, which covers all partitions of its table.
+    fn of_keys<'c>(
+        catalog: &Catalog,
+        keys: impl IntoIterator<Item = (&'c Table, &'c ForeignKeyDescriptor, &'c Event)>,
+    ) -> Vec<Cascade> {
+        let (mut actions, mut places) = (Vec::new(), BTreeMap::new());
+        for (child, key, event) in keys {
+            let (declaring, declared) = declaration(catalog, child, key);
+            let place = match places.get(&declared) {
+                Some(place) => *place,
+                None => {
+                    let Some(action) = Cascade::of([child, declaring], key, event) else {
+                        continue;
+                    };
+                    // RESTRICT names the partition in its error.
+                    if action.violation.is_none() {
+                        places.insert(declared, actions.len());
+                    }
+                    actions.push(action);
+                    actions.len() - 1
+                }
+            };
+            let (child, parent) = (&child.descriptor, &event.table.descriptor);
+            let position = child.foreign_keys.iter().position(|it| it.oid == key.oid);
+            match position.filter(|_| crosses_shards(child, key, parent)) {
+                Some(position) => {
+                    let key = ForeignKey { child: child.clone(), position, parent: parent.clone() };
+                    actions[place].unprobed.push(key);
+                }
+                None => actions[place].is_needed = true,
+            }
+        }
+        actions
     }
 
     /// Like `all_of`, for a row that has moved to another partition. For a key that references only
@@ -78,7 +109,7 @@ impl Cascade {
     ) -> Result<Vec<Cascade>, PgError> {
         let (old, assigned) = (update.old.clone(), update.assigned.clone());
         let delete = Event { table: update.table.clone(), old, new: None, assigned, ..*update };
-        let (above, mut actions) = (catalog.ancestors(target), Vec::new());
+        let (above, mut keys) = (catalog.ancestors(target), Vec::new());
         for (child, key) in keys_to(catalog, &update.table) {
             let whole = child.own_foreign_keys().find(|it| Some(it.oid) == key.part_of);
             let event = match whole {
@@ -93,33 +124,26 @@ impl Cascade {
                     return Err(PgError::unsupported(message, hint));
                 }
             };
-            actions.extend(Cascade::of(catalog, child, key, event));
+            keys.push((child, key, event));
         }
-        Ok(actions)
+        Ok(Cascade::of_keys(catalog, keys))
     }
 
+    /// As in PostgreSQL, the statement names the table that declares the key, and fires its triggers.
     fn of(
-        catalog: &Catalog,
-        child: &Table,
+        [child, declaring]: [&Table; 2],
         key: &ForeignKeyDescriptor,
         event: &Event,
     ) -> Option<Cascade> {
         let (old, parent) = (event.old.as_ref()?, &event.table);
         let mut parameters = changed_key(parent, &key.parent_columns, &event.old, &event.new)?;
-        let position = child.descriptor.foreign_keys.iter().position(|it| it.oid == key.oid)?;
-        let unprobed =
-            crosses_shards(&child.descriptor, key, &parent.descriptor).then(|| ForeignKey {
-                child: child.descriptor.clone(),
-                position,
-                parent: parent.descriptor.clone(),
-            });
+        let is_needed = declaring.triggers.iter().any(|it| !it.is_for_each_row);
         let action = |statement, violation| {
-            Some(Cascade { statement, violation, unprobed, has_no_children: false })
+            Some(Cascade { statement, violation, unprobed: Vec::new(), is_needed })
         };
-        let updated = updated_table(catalog, child, key);
         let update = |value: &dyn Fn(usize) -> String| {
             let assignments = equations(child, key.set_columns(event.new.is_none()), value);
-            format!("UPDATE {} SET {}", name_of(updated), assignments.join(", "))
+            format!("UPDATE {} SET {}", name_of(declaring), assignments.join(", "))
         };
         let head =
             match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
@@ -131,7 +155,7 @@ impl Cascade {
                         still_referenced(&parent.descriptor, &child.descriptor, key, old);
                     return action(statement, Some(Box::new(violation)));
                 }
-                (None, ReferentialAction::Cascade) => format!("DELETE FROM {}", name_of(child)),
+                (None, ReferentialAction::Cascade) => format!("DELETE FROM {}", name_of(declaring)),
                 (Some(new), ReferentialAction::Cascade) => {
                     parameters.extend(typed_values(parent, &key.parent_columns, new));
                     update(&|index| format!("${}", key.columns.len() + index + 1))
@@ -139,9 +163,8 @@ impl Cascade {
                 (_, ReferentialAction::SetNull) => update(&|_| "NULL".to_owned()),
                 (_, ReferentialAction::SetDefault) => update(&|_| "DEFAULT".to_owned()),
             };
-        let owner = if head.starts_with("UPDATE") { updated.owner } else { child.owner };
         let statement = KeyStatement::new(&head, child, &key.columns, parameters);
-        action(KeyStatement { owner, ..statement }, None)
+        action(KeyStatement { owner: declaring.owner, ..statement }, None)
     }
 
     /// Waits for the transactions that are adding children on other shards, and finds the keys
@@ -153,7 +176,7 @@ impl Cascade {
         let mut actions = vec![self];
         for queued in &mut queue {
             if let Queued::Cascade(it) = queued
-                && it.unprobed.take_if(|it| is_same(it)).is_some()
+                && it.unprobed.pop_if(|it| is_same(it)).is_some()
             {
                 actions.push(it);
             }
@@ -165,18 +188,19 @@ impl Cascade {
         let removed = Vec::from_iter(actions.iter().map(values));
         let removed = Vec::from_iter(removed.iter().map(Vec::as_slice));
         let found = session.scope().find_children(&key, &removed).await?;
-        actions.into_iter().zip(found).for_each(|(it, found)| it.has_no_children = !found.exist);
+        actions.into_iter().zip(found).for_each(|(it, found)| it.is_needed |= found.exist);
         session.routines.level()?.queue = queue;
         Ok(())
     }
 
     pub async fn run(mut self, session: &mut Session) -> Result<(), PgError> {
-        let is_supported = session.gateway.supports(cross_shard::SINCE);
-        if let Some(key) = self.unprobed.take().filter(|_| is_supported) {
-            Box::pin(self.probe(session, key)).await?;
-        }
-        if self.has_no_children {
-            return Ok(());
+        if session.gateway.supports(cross_shard::SINCE) {
+            while let Some(key) = self.unprobed.pop() {
+                Box::pin(self.probe(session, key)).await?;
+            }
+            if !self.is_needed {
+                return Ok(());
+            }
         }
         match (self.statement.run(session).await?, self.violation) {
             (true, Some(violation)) => Err((*violation).into()),
@@ -306,19 +330,19 @@ fn typed_values(table: &Table, columns: &[usize], row: &Row) -> Vec<(SqlType, Da
     columns.iter().map(|it| (table.descriptor.columns[*it].ty.ty, row[*it].clone())).collect()
 }
 
-/// Returns the table whose UPDATE runs an action.
-fn updated_table<'c>(
+/// Returns the table that has declared a key, and the OID of the key there.
+fn declaration<'c>(
     catalog: &'c Catalog,
     mut table: &'c Table,
     key: &ForeignKeyDescriptor,
-) -> &'c Table {
-    let (ascends, mut key) = (updates_parent(catalog, table, key), key.part_of.unwrap_or(key.oid));
-    while let (true, Some(origin), Some(parent)) =
-        (ascends, table.lineage.origins.get(&key), catalog.parents(table).next())
+) -> (&'c Table, Oid) {
+    let mut key = key.part_of.unwrap_or(key.oid);
+    while let (Some(origin), Some(parent)) =
+        (table.lineage.origins.get(&key), catalog.parents(table).next())
     {
         (table, key) = (parent, *origin);
     }
-    table
+    (table, key)
 }
 
 /// A foreign key covers the partitions of a table, but not its children.

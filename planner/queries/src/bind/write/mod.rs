@@ -31,7 +31,7 @@ use sqlparser::ast::{Query, SetExpr, Statement};
 pub use self::{
     insert::column_default,
     target::key_of,
-    triggers::{cascades_across_shards, cascades_to, cascades_to_triggers, updates_parent},
+    triggers::{cascades_across_shards, cascades_to, cascades_to_triggers},
     updatable::updatable_columns,
 };
 pub(crate) use self::{target::WriteTarget, through_view::TargetRow};

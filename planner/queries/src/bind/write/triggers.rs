@@ -18,7 +18,11 @@ use crate::{
 
 /// True if a change of the table's rows can cascade to a table that has triggers.
 pub fn cascades_to_triggers(catalog: &Catalog, table: &Table) -> bool {
-    any_action(catalog, table, |child, _, _| !child.triggers.is_empty())
+    any_action(catalog, table, |child, _, _| {
+        !child.triggers.is_empty()
+            || child.is_partition()
+                && catalog.ancestors(child).iter().any(|it| !it.triggers.is_empty())
+    })
 }
 
 /// True if a change of the table's rows can cascade to another tenant, or move a row to another
@@ -32,8 +36,7 @@ pub fn cascades_across_shards(catalog: &Catalog, table: &Table) -> bool {
 
 /// True if the action of a partition's key must update the partitioned table: it can move the row, or
 /// the partition has another default.
-#[doc(hidden)]
-pub fn updates_parent(catalog: &Catalog, child: &Table, key: &ForeignKeyDescriptor) -> bool {
+fn updates_parent(catalog: &Catalog, child: &Table, key: &ForeignKeyDescriptor) -> bool {
     use ReferentialAction::{Cascade, SetDefault, SetNull};
     let assigns = matches!(key.on_update, Cascade | SetDefault | SetNull)
         || matches!(key.on_delete, SetDefault | SetNull);
