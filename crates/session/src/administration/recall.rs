@@ -52,6 +52,11 @@ pub(super) async fn measure_recall(
     let Some(table) = catalog.tables.get(&table) else {
         return Err(PgError::new(SqlState::WRONG_OBJECT_TYPE, "measure_recall() requires a table"));
     };
+    if table.is_partitioned() {
+        let message = "measure_recall() cannot measure a partitioned table";
+        return Err(PgError::new(SqlState::WRONG_OBJECT_TYPE, message)
+            .with_hint("Pass one of its partitions, each of which has its own index."));
+    }
     let Some(position) = table.descriptor.column(column) else {
         let name = &table.descriptor.name;
         return Err(PgError::new(
