@@ -269,7 +269,9 @@ impl Ddl<'_> {
         properties.written_predicate = properties.written_predicate.map(|it| source.moved(&it));
         properties.written_keys.values_mut().for_each(|it| *it = source.moved(it));
         properties.statistics_targets.clear();
+        let tablespace = properties.tablespace.clone();
         table.set_index_properties(oid, properties);
+        self.choose_tablespace(table, oid, tablespace.as_deref());
         if index.constraint || index.is_exclusion() {
             let position = table.descriptor.indexes.len();
             table.unique_constraints.push((self.catalog.ids.oid()?, name, position));

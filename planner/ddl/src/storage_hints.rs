@@ -17,6 +17,9 @@ use super::{Ddl, Work, table::column_position};
 /// PostgreSQL lowers a larger statistics target to this value.
 const STATISTICS_TARGET_MAX: i64 = 10_000;
 
+/// The options of columns for offline sync.
+const MERGE_OPTIONS: [&str; 2] = ["merge", "merge_group"];
+
 const CLUSTER_NOTICE: &str = "CLUSTER has no effect: rows are stored in primary key order";
 
 /// Returns the target to store, or `None` for a negative one, which restores the default.
@@ -106,7 +109,7 @@ impl Ddl<'_> {
         let mut table = self.table_of(oid)?;
         let position = column_position(&table, column)?;
         for (name, value) in hints {
-            if let ("merge" | "merge_group", Some(value)) = (name.as_str(), value) {
+            if let Some(value) = value.as_ref().filter(|_| MERGE_OPTIONS.contains(&name.as_str())) {
                 self.require_version(hints::SINCE, "the option merge")?;
                 check_merge_option(&table, position, name, value)?;
             }
@@ -128,7 +131,7 @@ impl Ddl<'_> {
         own.remove(name);
         if let Some(value) = value {
             let column = &table.descriptor.columns[position].name;
-            if !name.starts_with("merge") {
+            if !MERGE_OPTIONS.contains(&name) {
                 self.notice("00000", format!("the {name} of column \"{column}\" has no effect"));
             }
             if self.env.version >= hints::SINCE {

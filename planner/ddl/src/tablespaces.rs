@@ -39,7 +39,9 @@ impl Ddl<'_> {
         command: &TablespaceCommand,
     ) -> Result<(), PlanError> {
         let (from, to, kind, owners) = match command {
-            TablespaceCommand::Create(name) | TablespaceCommand::Alter(name) => {
+            TablespaceCommand::Create(name)
+            | TablespaceCommand::Alter(name)
+            | TablespaceCommand::Comment(name) => {
                 self.report_tablespace(name);
                 return Ok(());
             }
@@ -76,7 +78,8 @@ impl Ddl<'_> {
 
     fn store_tablespace(&self, table: &mut Table, oid: Oid, name: &str) {
         table.hints.tablespaces.remove(&oid);
-        if name != DEFAULT && self.env.version >= hints::SINCE {
+        // The other names with this prefix are reserved, and would not restore into PostgreSQL.
+        if !name.starts_with("pg_") && self.env.version >= hints::SINCE {
             table.hints.tablespaces.insert(oid, name.to_owned());
         }
     }

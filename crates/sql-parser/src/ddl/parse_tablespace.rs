@@ -14,7 +14,7 @@ const MOVES: [(&str, ObjectKind); 3] = [
     ("alter materialized view all in tablespace", ObjectKind::MaterializedView),
 ];
 
-/// A statement on a tablespace. Its owner, location and options are left out.
+/// A statement on a tablespace. Its owner, location, options and comment are left out.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TablespaceCommand {
     Create(String),
@@ -25,6 +25,7 @@ pub enum TablespaceCommand {
         to: String,
     },
     Drop(String),
+    Comment(String),
     /// ALL IN TABLESPACE. Without `owners`, it applies to the relations of all roles.
     MoveAll {
         kind: ObjectKind,
@@ -40,6 +41,7 @@ impl TablespaceCommand {
             Self::Create(_) => "CREATE TABLESPACE",
             Self::Alter(_) | Self::Rename { .. } => "ALTER TABLESPACE",
             Self::Drop(_) => "DROP TABLESPACE",
+            Self::Comment(_) => "COMMENT",
             Self::MoveAll { kind: ObjectKind::Index, .. } => "ALTER INDEX",
             Self::MoveAll { kind: ObjectKind::MaterializedView, .. } => "ALTER MATERIALIZED VIEW",
             Self::MoveAll { .. } => "ALTER TABLE",
@@ -53,7 +55,7 @@ impl Cursor<'_, '_> {
         self.eat(words).then(|| self.name()).transpose()
     }
 
-    /// Parses CREATE, ALTER or DROP TABLESPACE, or one of `MOVES`, if it follows.
+    /// Parses CREATE, ALTER, DROP or COMMENT ON TABLESPACE, or one of `MOVES`, if it follows.
     pub(super) fn tablespace_command(&mut self) -> Parsed<Option<DdlCommand>> {
         let command = if let Some(name) = self.tablespace_clause("create tablespace")? {
             if self.eat("owner") {
@@ -73,6 +75,10 @@ impl Cursor<'_, '_> {
         } else if self.eat("drop tablespace") {
             self.if_exists();
             TablespaceCommand::Drop(self.name()?)
+        } else if let Some(name) = self.tablespace_clause("comment on tablespace")? {
+            self.expect("is")?;
+            self.option_value()?;
+            TablespaceCommand::Comment(name)
         } else if let Some((_, kind)) = MOVES.into_iter().find(|it| self.eat(it.0)) {
             let from = self.name()?;
             let owners =

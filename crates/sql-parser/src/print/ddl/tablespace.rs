@@ -16,6 +16,9 @@ impl Printer {
                 self.label(name).text(" RENAME TO ").label(to)
             }
             TablespaceCommand::Drop(name) => self.label(name),
+            TablespaceCommand::Comment(name) => {
+                self.text("ON TABLESPACE ").label(name).text(" IS ''")
+            }
             TablespaceCommand::MoveAll { from, owners, to, .. } => {
                 self.text("ALL IN TABLESPACE ").label(from);
                 self.list_clause(" OWNED BY ", owners, |it, owner| it.role(owner));
