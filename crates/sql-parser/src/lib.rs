@@ -36,6 +36,7 @@ mod sql;
 mod cortexql;
 
 mod lexing;
+mod missing_syntax;
 
 mod constants;
 

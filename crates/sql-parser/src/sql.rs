@@ -19,6 +19,7 @@ use super::{
 use crate::{
     ParseError, ParseErrorKind,
     ddl::{DdlCommand, cursor::Cursor, is_ddl, parse_ddl},
+    missing_syntax,
     positions::{byte_offset, char_position, near, syntax_error},
     tokens::{is_significant, lenient_tokens, parser},
 };
@@ -85,6 +86,10 @@ fn check_tokens(sql: &str, tokens: &[TokenWithSpan]) -> Result<(), ParseError> {
 /// Parses the tokens of exactly one statement.
 pub(super) fn parse_tokens(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, ParseError> {
     bounds::check(sql, &tokens)?;
+    parse_by_first_word(sql, tokens).map_err(|error| missing_syntax::explain(sql, error))
+}
+
+fn parse_by_first_word(sql: &str, tokens: Vec<TokenWithSpan>) -> Result<Ast, ParseError> {
     if let Some(ast) = utility::parse(sql, &tokens)? {
         return Ok(ast);
     }

@@ -206,7 +206,7 @@ impl Cursor<'_, '_> {
         let mut what = word.to_uppercase();
         if matches!(
             word.as_str(),
-            "materialized" | "foreign" | "text" | "event" | "access" | "default"
+            "materialized" | "foreign" | "text" | "event" | "access" | "default" | "large"
         ) && let Some(second) = self.nth_word(1)
         {
             what = format!("{what} {}", second.to_uppercase());
@@ -439,6 +439,7 @@ fn instead_of(word: &str) -> &'static str {
             "Create a text search configuration or dictionary. Parsers and templates are fixed."
         }
         "large" => "Describe the large object in the table that refers to it.",
+        "subscription" => "Describe the subscription in a comment on one of its tables.",
         "foreign" | "server" | "mapping" => "Create a table, and COPY the rows into it.",
 
         _ => "CortexDB supports tables, indexes, views, sequences, types, functions and triggers.",
