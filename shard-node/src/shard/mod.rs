@@ -10,6 +10,8 @@ mod gate;
 
 mod held_log;
 
+mod locking;
+
 mod markers;
 
 mod outcomes;
