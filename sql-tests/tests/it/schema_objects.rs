@@ -73,6 +73,22 @@ fn operator_does_not_conflict_with_other_schema_changes() -> Result<()> {
 }
 
 #[test]
+fn operator_on_a_type_without_usage_fails_with_42501() -> Result<()> {
+    const CREATE: &str = "CREATE OPERATOR own.=== (LEFTARG = e, RIGHTARG = e, FUNCTION = same)";
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TYPE e AS ENUM ('a'); REVOKE USAGE ON TYPE e FROM PUBLIC;
+         CREATE FUNCTION same(e, e) RETURNS bool LANGUAGE sql RETURN $1 = $2;
+         CREATE ROLE app; CREATE SCHEMA own AUTHORIZATION app; SET ROLE app",
+    )?;
+    assert_eq!(client.simple(CREATE).expect_err("no USAGE").code(), Some("42501"));
+    client.simple("RESET ROLE; GRANT USAGE ON TYPE e TO app; SET ROLE app")?;
+    client.simple(CREATE)?;
+    Ok(())
+}
+
+#[test]
 fn undrop_restores_the_collation_of_a_column() -> Result<()> {
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;
