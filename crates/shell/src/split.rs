@@ -93,6 +93,13 @@ impl Splitter {
                     rest = &rest[length..];
                     continue;
                 }
+                if let Some(comment) = rest[..length].strip_suffix('\r').filter(|it| !it.is_empty())
+                {
+                    // A line feed ends the comment in both languages.
+                    self.statement.text.extend([comment, "\n"]);
+                    rest = &rest[length..];
+                    continue;
+                }
                 length
             } else {
                 if self.statement.text.is_empty() {
@@ -149,9 +156,13 @@ impl Splitter {
         // `#` is an operator in SQL, but no statement begins with it.
         let has_hash_comments = self.is_cortexql || self.first_token.is_none();
         if rest.starts_with("--") || first == '#' && has_hash_comments {
-            return Some(rest.len());
+            // As in PostgreSQL, a carriage return alone also ends the comment.
+            let end = rest.find('\r').filter(|at| !rest[*at..].starts_with("\r\n"));
+            return Some(end.map_or(rest.len(), |at| at + 1));
         }
-        first.is_whitespace().then(|| first.len_utf8())
+        // Concatenated files have a byte order mark between their statements.
+        let is_mark = first == '\u{feff}' && self.statement.text.is_empty();
+        (first.is_whitespace() || is_mark).then(|| first.len_utf8())
     }
 
     /// Returns the length of a word, a symbol or an opening delimiter.
@@ -296,6 +307,16 @@ mod tests {
     fn comments_alone_are_no_statement_unless_unclosed() {
         assert_eq!(texts("/* a */; /* b */ GET \"\\\";\"; /* c */\n"), ["/* b */ GET \"\\\";\""]);
         assert_eq!(texts("/* a /* b */; SELECT 1;"), ["/* a /* b */; SELECT 1;"]);
+    }
+
+    #[test]
+    fn carriage_return_ends_a_comment() {
+        assert_eq!(texts("-- a\rSELECT 1 -- b\r+ 2;\r\n"), ["SELECT 1 -- b\n+ 2"]);
+    }
+
+    #[test]
+    fn byte_order_mark_before_a_statement_is_skipped() {
+        assert_eq!(texts("GET 'a';\n\u{feff}GET '\u{feff}';"), ["GET 'a'", "GET '\u{feff}'"]);
     }
 
     #[test]
