@@ -14,7 +14,7 @@ use std::{
 use cortex_pg_client::Canceller;
 use tokio::{
     runtime::Runtime,
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
 };
 
 use crate::{
@@ -40,19 +40,29 @@ impl Interrupts {
         let shared = interrupts.clone();
         std::thread::Builder::new().name("interrupts".into()).spawn(move || {
             while runtime.block_on(signals.recv()).is_some() {
-                shared.handle(&runtime, is_interactive);
+                shared.handle(&runtime, &mut signals, is_interactive);
             }
         })?;
         Ok(interrupts)
     }
 
-    fn handle(&self, runtime: &Runtime, is_interactive: bool) {
+    fn handle(&self, runtime: &Runtime, signals: &mut Signal, is_interactive: bool) {
         let running = self.running();
         let is_repeated = self.is_pending.swap(true, Ordering::SeqCst);
         if !is_interactive && (is_repeated || running.is_none()) {
             std::process::exit(INTERRUPTED_STATUS.into());
         }
-        if let Some(Err(error)) = running.as_ref().map(|it| runtime.block_on(it.cancel())) {
+        let Some(canceller) = running.as_ref() else { return };
+        let canceled = runtime.block_on(async {
+            tokio::select! {
+                canceled = canceller.cancel() => canceled,
+                // A server that hangs does not answer the cancel request either.
+                _ = signals.recv(), if !is_interactive => {
+                    std::process::exit(INTERRUPTED_STATUS.into())
+                }
+            }
+        });
+        if let Err(error) = canceled {
             say(&format!(
                 "could not cancel the statement: {error}\nHINT:  Ctrl-\\ ends the shell."
             ));
