@@ -95,7 +95,8 @@ pub(crate) async fn open_socket(
     match socket.read_u8().await? {
         b'S' => {}
         b'N' if info.ssl_mode == SslMode::Prefer => return Ok(Box::new(socket)),
-        _ => return Err(Error::new("server does not support SSL, but SSL was required")),
+        b'N' => return Err(Error::new("server does not support SSL, but SSL was required")),
+        _ => return Err(Error::new("received invalid response to SSL negotiation")),
     }
     let config = tls::config(info.ca.as_deref()).map_err(|it| Error::new(format!("{it:#}")))?;
     let name = ServerName::try_from(host.to_owned()).map_err(|it| Error::new(it.to_string()))?;
