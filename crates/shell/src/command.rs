@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The commands for `\?` and for completion, with their arguments and meanings.
-pub(crate) const COMMANDS: [(&str, &str, &str); 23] = [
+pub(crate) const COMMANDS: [(&str, &str, &str); 24] = [
     ("d", "[PATTERN]", "list relations, or describe those that match"),
     ("dt", "[PATTERN]", "list tables, keyspaces and collections"),
     ("dv", "[PATTERN]", "list views"),
@@ -29,13 +29,14 @@ pub(crate) const COMMANDS: [(&str, &str, &str); 23] = [
     ("c", "[DATABASE [ROLE]]", "open a new connection"),
     ("conninfo", "", "show the current connection"),
     ("timing", "[on|off]", "show the time of each statement"),
-    ("x", "[on|off]", "show each column of a table in a line of its own"),
+    ("x", "[on|off|auto]", "show each column of a table in a line of its own"),
     ("format", "[table|csv|json]", "set the output format"),
     ("copy", "TABLE FROM|TO FILE", "run COPY with a file of this machine"),
     ("i", "FILE", "run a script"),
     ("set", "ON_ERROR_STOP on|off", "stop scripts at the first error, or continue"),
     ("echo", "TEXT", "print the text"),
     ("g", "", "run the unfinished statement"),
+    ("gx", "", "run the unfinished statement, with expanded output"),
     ("r", "", "discard the unfinished statement"),
     ("?", "", "show this help"),
     ("q", "", "quit"),
@@ -127,10 +128,15 @@ impl Shell {
             "include" => "i",
             "list" => "l",
             "quit" => "q",
+            name if name.eq_ignore_ascii_case("copy") => "copy",
             name => name,
         };
         if self.restriction.is_some() && name != "unrestrict" {
-            return invalid("backslash commands are restricted; only \\unrestrict is allowed");
+            let message = "backslash commands are restricted; only \\unrestrict is allowed";
+            return match name {
+                "copy" => self.reject_copy(rest, lines, Failure::Invalid(message.into())),
+                _ => invalid(message),
+            };
         }
         match name {
             "copy" => return self.copy(rest.trim(), lines),
@@ -143,6 +149,12 @@ impl Shell {
             ("q", []) => Err(Failure::Quit),
             ("?", []) => self.help(),
             ("g", []) => splitter.take().map_or(Ok(()), |it| self.run_statement(&it, lines)),
+            ("gx", []) => {
+                let was_expanded = std::mem::replace(&mut self.output.style.is_expanded, true);
+                let ended = splitter.take().map_or(Ok(()), |it| self.run_statement(&it, lines));
+                self.output.style.is_expanded = was_expanded;
+                ended
+            }
             ("r", []) => {
                 splitter.take();
                 Ok(())
@@ -154,9 +166,17 @@ impl Shell {
                 self.is_timing = switch(arguments.first(), self.is_timing)?;
                 self.confirm(&format!("Timing is {}.", on_or_off(self.is_timing)))
             }
+            ("x", ["auto"]) => {
+                (self.output.style.is_expanded, self.output.is_auto_expanded) = (false, true);
+                self.confirm("Expanded display is used automatically.")
+            }
             ("x", [] | [_]) => {
-                let is_expanded = switch(arguments.first(), self.output.style.is_expanded)?;
-                self.output.style.is_expanded = is_expanded;
+                let is_expanded = switch(
+                    arguments.first(),
+                    self.output.style.is_expanded || self.output.is_auto_expanded,
+                )?;
+                (self.output.style.is_expanded, self.output.is_auto_expanded) =
+                    (is_expanded, false);
                 self.confirm(&format!("Expanded display is {}.", on_or_off(is_expanded)))
             }
             ("format", [] | [_]) => self.set_format(arguments.first().copied()),

@@ -2,11 +2,12 @@
 
 use std::{
     fs::File,
-    io::{self, BufWriter},
+    io::{self, BufWriter, Write},
 };
 
 use crate::{
     command::{expanded_path, first_argument},
+    encoding,
     execute::Redirect,
     failure::{Failure, Result, invalid},
     shell::Shell,
@@ -19,9 +20,21 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// The progress of a COPY FROM STDIN.
 pub(crate) struct Upload {
-    /// True if the line `\.` ends the data.
-    has_marker: bool,
+    data: Data,
+    /// The words after STDIN in the statement.
+    options: Vec<String>,
+    /// True if the last line of a CSV file has ended inside a quoted value.
+    is_in_quotes: bool,
     pub is_done: bool,
+}
+
+/// The kind of data that a COPY reads.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Data {
+    /// Text in a script, which ends with the line `\.`.
+    Inline,
+    TextFile,
+    Binary,
 }
 
 fn is_marker(line: &[u8]) -> bool {
@@ -29,26 +42,91 @@ fn is_marker(line: &[u8]) -> bool {
 }
 
 impl Upload {
-    pub fn new(has_marker: bool) -> Upload {
-        Upload { has_marker, is_done: false }
+    pub fn new(data: Data, sql: &str) -> Upload {
+        Upload { data, options: encoding::copy_options(sql), is_in_quotes: false, is_done: false }
     }
 
-    pub fn next_chunk(&mut self, lines: &mut dyn Lines) -> Result<Vec<u8>> {
+    /// Returns the next part of the data. `client_encoding` is `None` for UTF-8.
+    pub fn next_chunk(
+        &mut self,
+        lines: &mut dyn Lines,
+        client_encoding: Option<&str>,
+    ) -> Result<Vec<u8>> {
+        let is_csv = self.options.iter().any(|it| it == "csv");
         let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES && !self.is_done {
             match lines.data_line()? {
-                Some(line) if !(self.has_marker && is_marker(&line)) => chunk.extend(line),
+                Some(line)
+                    if self.data == Data::Binary || self.is_in_quotes || !is_marker(&line) =>
+                {
+                    if is_csv && self.data == Data::TextFile {
+                        self.is_in_quotes ^= line.iter().filter(|it| **it == b'"').count() % 2 == 1;
+                    }
+                    chunk.extend(line);
+                }
+                Some(_) if self.data == Data::TextFile => {
+                    expect_end(lines)?;
+                    self.is_done = true;
+                }
                 _ => self.is_done = true,
             }
+        }
+        if self.data != Data::Binary {
+            encoding::check_data(&chunk, &self.options, client_encoding, lines.is_utf16())?;
         }
         Ok(chunk)
     }
 }
 
+/// Fails if rows follow the end marker in a file, because the server would ignore them.
+fn expect_end(lines: &mut dyn Lines) -> Result<()> {
+    let marker = lines.n_lines();
+    while let Some(line) = lines.data_line()? {
+        if !line.trim_ascii().is_empty() {
+            return invalid(format!(
+                "could not copy the file: rows follow the end marker \\. in line {marker}; remove \
+                 the line, or quote it as a value of CSV"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Skips the remaining data of a failed COPY, which would otherwise run as statements.
 pub(crate) fn skip_data(lines: &mut dyn Lines) -> Result<()> {
-    while !lines.is_typed() && lines.data_line()?.is_some_and(|line| !is_marker(&line)) {}
-    Ok(())
+    while !lines.is_typed() {
+        if lines.data_line()?.is_none_or(|line| is_marker(&line)) {
+            return Ok(());
+        }
+    }
+    lines.discard_typed()
+}
+
+/// The file of `\copy ... TO`. It keeps its content until the statement has produced a result.
+struct Destination {
+    file: File,
+    has_old_content: bool,
+}
+
+impl Destination {
+    fn truncate(&mut self) -> io::Result<()> {
+        // A pipe or a device has no length.
+        if std::mem::take(&mut self.has_old_content) && self.file.metadata()?.is_file() {
+            self.file.set_len(0)?;
+        }
+        Ok(())
+    }
+}
+
+impl Write for Destination {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.truncate()?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.truncate()
+    }
 }
 
 pub(crate) fn not_written(error: io::Error) -> Failure {
@@ -107,8 +185,30 @@ fn parse(text: &str) -> Result<Command> {
 }
 
 impl Shell {
+    /// Returns the failure of a `\copy` that is not sent, after skipping any rows that follow it.
+    pub fn reject_copy(
+        &self,
+        arguments: &str,
+        lines: &mut dyn Lines,
+        failure: Failure,
+    ) -> Result<()> {
+        // The command can be malformed, so the words alone decide.
+        let has_data =
+            arguments.split(|it: char| it.is_whitespace() || "();".contains(it)).any(|word| {
+                word.eq_ignore_ascii_case("stdin")
+                    || word.eq_ignore_ascii_case("pstdin") && self.reads_standard_input()
+            });
+        if has_data && self.continues_after_error() {
+            skip_data(lines)?;
+        }
+        Err(failure)
+    }
+
     pub fn copy(&mut self, arguments: &str, lines: &mut dyn Lines) -> Result<()> {
-        let Command { sql, is_from, file } = parse(arguments)?;
+        let Command { sql, is_from, file } = match parse(arguments) {
+            Ok(command) => command,
+            Err(failure) => return self.reject_copy(arguments, lines, failure),
+        };
         let has_data = is_from && file.is_none();
         let statement = Statement { text: sql, line: lines.n_lines(), has_data };
         let Some(path) = file.as_deref().map(expanded_path) else {
@@ -117,10 +217,12 @@ impl Shell {
         if is_from {
             return self.run_redirected(&statement, &mut Source::open(&path)?, Redirect::FromFile);
         }
-        let file = File::create(&path).or_else(|error| {
-            invalid(format!("could not create \"{}\": {error}", path.display()))
-        })?;
-        self.run_redirected(&statement, lines, Redirect::ToFile(&mut BufWriter::new(file)))
+        // A wrong path must fail before the statement runs, which can be a DELETE with RETURNING.
+        let file = File::options().write(true).create(true).truncate(false).open(&path).or_else(
+            |error| invalid(format!("could not create \"{}\": {error}", path.display())),
+        )?;
+        let mut file = BufWriter::new(Destination { file, has_old_content: true });
+        self.run_redirected(&statement, lines, Redirect::ToFile(&mut file))
     }
 }
 
@@ -149,12 +251,19 @@ mod tests {
     }
 
     #[test]
-    fn end_marker_ends_inline_data_only() -> Result<()> {
-        let source = || Source::new("", &b"1\r\n\\.\r\n2\n"[..]);
-        let mut script = source();
-        assert_eq!(Upload::new(true).next_chunk(&mut script)?, b"1\r\n");
+    fn end_marker_ends_inline_data_and_loses_no_row_of_a_file() -> Result<()> {
+        let chunk = |data, source: &mut Source| {
+            Upload::new(data, "COPY t FROM STDIN CSV").next_chunk(source, None)
+        };
+        let source = |text: &'static str| Source::new("", text.as_bytes());
+        let (text, quoted) = ("1\r\n\\.\r\n2\n", "\"1\n\\.\n\"\n2\n");
+        let mut script = source(text);
+        assert_eq!(chunk(Data::Inline, &mut script)?, b"1\r\n");
         assert_eq!(script.text_line()?.as_deref(), Some("2\n"));
-        assert_eq!(Upload::new(false).next_chunk(&mut source())?, b"1\r\n\\.\r\n2\n");
+        assert_eq!(chunk(Data::Binary, &mut source(text))?, text.as_bytes());
+        assert_eq!(chunk(Data::TextFile, &mut source(quoted))?, quoted.as_bytes());
+        assert_eq!(chunk(Data::TextFile, &mut source("1\n\\.\n\n"))?, b"1\n");
+        assert!(chunk(Data::TextFile, &mut source(text)).is_err());
         Ok(())
     }
 }

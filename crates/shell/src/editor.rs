@@ -1,7 +1,8 @@
 //! Reads lines from the terminal with rustyline.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+use std::{cell::RefCell, collections::VecDeque, io, rc::Rc, thread, time::Duration};
 
+use rustix::termios::{QueueSelector, tcflush};
 use rustyline::{
     Behavior, CompletionType, Config, Context, Helper, completion::Completer, error::ReadlineError,
     highlight::Highlighter, hint::Hinter, history::FileHistory, validate::Validator,
@@ -9,13 +10,18 @@ use rustyline::{
 
 use crate::{
     complete::Names,
-    failure::{Failure, Result},
+    failure::{Failure, Result, invalid},
     history::{ENTRIES_MAX, HistoryFile},
     server::{Server, Transaction},
     source::Lines,
 };
 
+/// A paste arrives in parts. It counts as ended after this many polls without input.
+const QUIET_POLLS: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 pub(crate) struct Editor {
+    server: Rc<RefCell<Server>>,
     editor: rustyline::Editor<Completion, FileHistory>,
     state: Rc<RefCell<State>>,
     file: Option<HistoryFile>,
@@ -42,24 +48,41 @@ struct Completion {
 fn failure(error: ReadlineError) -> Failure {
     match error {
         ReadlineError::Interrupted => Failure::Interrupted,
-        error => Failure::Invalid(format!("could not read from the terminal: {error}")),
+        error => Failure::Terminal(error.to_string()),
+    }
+}
+
+fn config() -> Result<Config> {
+    let config = Config::builder().max_history_size(ENTRIES_MAX).map_err(failure)?;
+    // With `PreferTerm`, prompts stay out of a redirected standard output.
+    Ok(config.completion_type(CompletionType::List).behavior(Behavior::PreferTerm).build())
+}
+
+/// Drops the input that the terminal holds, and the rest of a paste that is still arriving.
+fn drain_terminal() {
+    let mut n_quiet_polls = 0;
+    while n_quiet_polls < QUIET_POLLS {
+        thread::sleep(POLL_INTERVAL);
+        let has_input = rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|n_bytes| n_bytes > 0);
+        if tcflush(io::stdin(), QueueSelector::IFlush).is_err() {
+            // The next read reports the broken terminal.
+            return;
+        }
+        n_quiet_polls = if has_input { 0 } else { n_quiet_polls + 1 };
     }
 }
 
 impl Editor {
     pub fn new(server: Rc<RefCell<Server>>) -> Result<Editor> {
-        let config = Config::builder().max_history_size(ENTRIES_MAX).map_err(failure)?;
-        // With `PreferTerm`, prompts stay out of a redirected standard output.
-        let config = config.completion_type(CompletionType::List).behavior(Behavior::PreferTerm);
-        let config = config.build();
+        let config = config()?;
         let file = HistoryFile::standard(&config);
         let mut editor = rustyline::Editor::with_config(config).map_err(failure)?;
         for entry in file.iter().flat_map(HistoryFile::entries) {
             editor.add_history_entry(entry).map_err(failure)?;
         }
         let state = Rc::<RefCell<State>>::default();
-        editor.set_helper(Some(Completion { server, state: state.clone() }));
-        Ok(Editor { editor, state, file, queued: VecDeque::new() })
+        editor.set_helper(Some(Completion { server: server.clone(), state: state.clone() }));
+        Ok(Editor { server, editor, state, file, queued: VecDeque::new() })
     }
 
     /// Returns the next line with a line break, or `None` after Ctrl-D.
@@ -67,6 +90,10 @@ impl Editor {
         if self.queued.is_empty() {
             let text = match self.editor.readline(prompt) {
                 Err(ReadlineError::Eof) => return Ok(None),
+                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    self.discard_typed()?;
+                    return invalid("the input is not valid UTF-8; set the terminal to UTF-8");
+                }
                 text => text.map_err(failure)?,
             };
             let lines = text.strip_suffix('\n').unwrap_or(&text).split('\n');
@@ -109,6 +136,20 @@ impl Lines for Editor {
 
     fn is_typed(&self) -> bool {
         self.queued.is_empty()
+    }
+
+    fn discard_typed(&mut self) -> Result<()> {
+        // rustyline reads ahead, and only a new editor has an empty buffer.
+        let history = std::mem::take(self.editor.history_mut());
+        self.editor = rustyline::Editor::with_history(config()?, history).map_err(failure)?;
+        let (server, state) = (self.server.clone(), self.state.clone());
+        self.editor.set_helper(Some(Completion { server, state }));
+        drain_terminal();
+        Ok(())
+    }
+
+    fn is_utf16(&self) -> bool {
+        false
     }
 
     fn n_lines(&self) -> usize {

@@ -6,7 +6,8 @@ use std::{
 };
 
 use crate::{
-    copy::{self, Upload},
+    copy::{self, Data, Upload},
+    encoding,
     failure::{Failure, Result, invalid},
     output::{Row, printable},
     server::{Message, Server},
@@ -22,7 +23,7 @@ const WRITES: [&str; 4] = ["INSERT", "UPDATE", "DELETE", "MERGE"];
 pub(crate) enum Redirect<'a> {
     /// COPY data follows in the input, and results go to the output.
     None,
-    /// The input is a file of COPY data, which has no end marker.
+    /// The input is a file of COPY data, which needs no end marker.
     FromFile,
     /// COPY data goes to a file.
     ToFile(&'a mut dyn Write),
@@ -62,8 +63,11 @@ impl Shell {
         lines: &'a mut dyn Lines,
         redirect: Redirect<'a>,
     ) -> Result<()> {
-        if statement.text.contains('\0') {
-            return invalid("could not send the statement: it has a zero byte");
+        if let Err(failure) = self.check_sendable(&statement.text) {
+            if statement.has_data && self.continues_after_error() {
+                copy::skip_data(lines)?;
+            }
+            return Err(failure);
         }
         let is_timed = self.is_timing && !matches!(redirect, Redirect::ToRows(_));
         let mut exchange = Exchange {
@@ -105,6 +109,13 @@ impl Shell {
         Err(failure)
     }
 
+    fn check_sendable(&self, text: &str) -> Result<()> {
+        if text.contains('\0') {
+            return invalid("could not send the statement: it has a zero byte");
+        }
+        encoding::check_statement(text, self.server.borrow().encoding.as_deref())
+    }
+
     /// Returns an error only if the connection cannot be used again.
     fn exchange(&mut self, server: &mut Server, exchange: &mut Exchange) -> Result<()> {
         server.send_query(&exchange.statement.text)?;
@@ -126,7 +137,7 @@ impl Shell {
         let Some(upload) = &mut exchange.upload else { return Ok(()) };
         // A read from a pipe can block. Ctrl-C then ends a script, which aborts the COPY.
         self.interrupts.set_running(None);
-        let chunk = upload.next_chunk(exchange.lines);
+        let chunk = upload.next_chunk(exchange.lines, server.encoding.as_deref());
         self.interrupts.set_running(server.canceller());
         let is_done = upload.is_done;
         exchange.has_unread_data &= !is_done;
@@ -158,6 +169,12 @@ impl Shell {
                 exchange.has_dropped_rows = true;
             }
             (Message::Columns(columns), _) => self.output.begin_rows(columns)?,
+            (Message::Row(row), _) if self.output.would_garble(&row) => {
+                self.output.abandon_rows()?;
+                let message =
+                    "could not show the result: it is not UTF-8; remove SET client_encoding";
+                exchange.failure.get_or_insert(Failure::Invalid(message.into()));
+            }
             (Message::Row(row), _) => self.output.row(&row)?,
             (Message::CopyData(_), Redirect::ToFile(_)) if exchange.failure.is_some() => {}
             (Message::CopyData(data), Redirect::ToFile(file)) => {
@@ -168,9 +185,13 @@ impl Shell {
                 exchange.is_copy_to_output = !matches!(redirect, Redirect::ToFile(_));
             }
             (Message::CopyIn { is_binary }, redirect) => {
-                let has_marker = !is_binary && !matches!(redirect, Redirect::FromFile);
-                (exchange.upload, exchange.has_unread_data) =
-                    (Some(Upload::new(has_marker)), has_marker);
+                let data = match redirect {
+                    _ if is_binary => Data::Binary,
+                    Redirect::FromFile => Data::TextFile,
+                    _ => Data::Inline,
+                };
+                exchange.upload = Some(Upload::new(data, &statement.text));
+                exchange.has_unread_data = data == Data::Inline;
                 if exchange.lines.is_typed() {
                     self.output
                         .message("Enter the rows, and end with \\. in a line of its own.")?;

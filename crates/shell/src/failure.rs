@@ -12,6 +12,8 @@ pub(crate) enum Failure {
     Invalid(String),
     /// The connection could not be opened, or was lost.
     Connection(String),
+    /// The terminal could not be read.
+    Terminal(String),
     /// Ctrl-C.
     Interrupted,
     /// Standard output could not be written.
@@ -33,7 +35,9 @@ impl Failure {
             Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                 BROKEN_PIPE_STATUS
             }
-            Failure::Reported | Failure::Invalid(_) | Failure::Output(_) => 1,
+            Failure::Reported | Failure::Invalid(_) | Failure::Terminal(_) | Failure::Output(_) => {
+                1
+            }
             Failure::Connection(_) => 2,
             Failure::Interrupted => INTERRUPTED_STATUS,
         }
@@ -43,6 +47,7 @@ impl Failure {
     pub fn message(&self) -> Option<String> {
         match self {
             Failure::Invalid(message) | Failure::Connection(message) => Some(message.clone()),
+            Failure::Terminal(cause) => Some(format!("could not read from the terminal: {cause}")),
             // A reader such as `head` closes the pipe on purpose.
             Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => None,
             Failure::Output(error) => Some(format!("could not write the output: {error}")),

@@ -46,6 +46,9 @@ mod execute;
 /// COPY data, and `\copy`.
 mod copy;
 
+/// Checks for client encodings other than UTF-8.
+mod encoding;
+
 /// Backslash commands.
 mod command;
 

@@ -1,9 +1,11 @@
 //! Merges the flags, a URL and libpq's environment variables into one login.
 
+use std::path::Path;
+
 use cortex_pg_client::ConnectionInfo;
 
 use crate::{
-    failure::{Failure, Result, invalid},
+    failure::{Failure, Result},
     options::LoginFlags,
 };
 
@@ -26,7 +28,37 @@ const SETTINGS: [(&str, &str); 2] = [("PGTZ", "TimeZone"), ("PGDATESTYLE", "Date
 /// Variables that name a server. Ignoring them would send the statements to another server.
 const UNSUPPORTED: [&str; 2] = ["PGSERVICE", "PGHOSTADDR"];
 
+/// Options of libpq that the shell lacks, with the values that need no action. `*` is any value.
+/// Only these keywords appear in messages, because any other word can be part of a password.
+const OTHER_OPTIONS: [(&str, &[&str]); 20] = [
+    ("channel_binding", &["disable", "prefer"]),
+    ("client_encoding", &["UTF8", "UTF-8", "auto"]),
+    ("fallback_application_name", &["*"]),
+    ("gssencmode", &["disable", "prefer"]),
+    ("hostaddr", &[]),
+    ("keepalives", &["*"]),
+    ("keepalives_count", &["*"]),
+    ("keepalives_idle", &["*"]),
+    ("keepalives_interval", &["*"]),
+    ("load_balance_hosts", &["disable"]),
+    ("passfile", &[]),
+    ("replication", &[]),
+    ("require_auth", &[]),
+    ("service", &[]),
+    ("sslcert", &[]),
+    ("sslcrl", &[]),
+    ("sslkey", &[]),
+    ("sslnegotiation", &["postgres"]),
+    ("target_session_attrs", &["any"]),
+    ("tcp_user_timeout", &["*"]),
+];
+
 type Pairs = Vec<(String, String)>;
+
+/// Returns the failure for a wrong flag, URL or variable, whose exit status is 2.
+fn invalid<T>(message: impl Into<String>) -> Result<T> {
+    Err(Failure::Connection(message.into()))
+}
 
 fn pair(keyword: &str, value: &str) -> (String, String) {
     (keyword.to_owned(), value.to_owned())
@@ -46,9 +78,12 @@ pub(crate) fn resolve(
     for text in [&flags.url, &flags.database].into_iter().flatten() {
         given.extend(parsed(text)?.unwrap_or_else(|| vec![pair("dbname", text)]));
     }
+    given.extend(flags.host.iter().map(|host| pair("host", host)));
+    given.extend(flags.port.iter().map(|port| pair("port", &port.to_string())));
     let names_host = |pairs: &Pairs| pairs.iter().any(|it| it.0 == "host" && !it.1.is_empty());
-    // `--connect` can come from CORTEX_LISTEN, which must not redirect a URL.
-    if let Some(address) = flags.connect.as_deref().filter(|_| !names_host(&given)) {
+    // CORTEX_LISTEN must not redirect a URL.
+    let address = flags.connect.clone().or_else(|| variable("CORTEX_LISTEN"));
+    if let Some(address) = address.as_deref().filter(|_| !names_host(&given)) {
         given.splice(..0, parsed(address)?.map_or_else(|| host_and_port(address), Ok)?);
     }
     let unsupported = UNSUPPORTED.iter().find(|name| variable(name).is_some());
@@ -62,10 +97,39 @@ pub(crate) fn resolve(
         given
             .extend([pair("sslmode", "verify-full"), pair("sslrootcert", &file.to_string_lossy())]);
     }
-    let pairs = inherited(variable).into_iter().chain(given).collect();
-    ConnectionInfo::from_pairs(pairs).map_err(|error| {
-        Failure::Invalid(format!("could not use the URL and the PG variables: {error}"))
-    })
+    let mut pairs = inherited(&variable);
+    pairs.extend(supported(given)?);
+    pairs.extend(default_root_certificate(&pairs, variable("HOME")));
+    ConnectionInfo::from_pairs(pairs)
+        .or_else(|error| invalid(format!("could not use the URL and the PG variables: {error}")))
+}
+
+/// Removes the options that need no action, and fails for the other options that the shell lacks.
+fn supported(pairs: Pairs) -> Result<Pairs> {
+    let mut kept = Pairs::new();
+    for (keyword, value) in pairs {
+        match OTHER_OPTIONS.iter().find(|it| it.0 == keyword) {
+            None => kept.push((keyword, value)),
+            Some((_, [])) => {
+                return invalid(format!("connection option \"{keyword}\" is not supported"));
+            }
+            Some((_, values))
+                if values.iter().any(|it| *it == "*" || it.eq_ignore_ascii_case(&value)) => {}
+            Some((_, values)) => {
+                let values = values.join(" or ");
+                return invalid(format!("connection option \"{keyword}\" must be {values}"));
+            }
+        }
+    }
+    Ok(kept)
+}
+
+/// Returns libpq's default file, if `sslmode` needs a file and no option names one.
+fn default_root_certificate(pairs: &Pairs, home: Option<String>) -> Option<(String, String)> {
+    let last = |keyword: &str| pairs.iter().rfind(|it| it.0 == keyword && !it.1.is_empty());
+    let is_needed = last("sslmode")?.1.starts_with("verify-") && last("sslrootcert").is_none();
+    let file = Path::new(&home?).join(".postgresql/root.crt");
+    (is_needed && file.exists()).then(|| pair("sslrootcert", &file.to_string_lossy()))
 }
 
 /// Returns the defaults, followed by the values of the variables.
@@ -150,6 +214,25 @@ mod tests {
             ..flags(Some("postgres://a@b:3/e"), None)
         };
         assert_eq!(login(named, &set), "x@b:3/y");
+    }
+
+    #[test]
+    fn listen_variable_ranks_between_the_flags_and_pghost() {
+        let set = [("CORTEX_LISTEN", "0.0.0.0:2"), ("PGHOST", "h"), ("PGPORT", "1")];
+        assert_eq!(login(flags(None, None), &set), "postgres@127.0.0.1:2/postgres");
+        let named = LoginFlags { host: Some("a".into()), port: Some(3), ..flags(None, None) };
+        assert_eq!(login(named, &set), "postgres@a:3/postgres");
+    }
+
+    #[test]
+    fn option_of_libpq_is_ignored_only_if_it_needs_no_action() {
+        let with = |query: &str| login(flags(Some(&format!("postgres://a?{query}")), None), &[]);
+        assert_eq!(with("channel_binding=prefer&keepalives=1"), "postgres@a:5432/postgres");
+        assert_eq!(
+            with("channel_binding=require"),
+            "connection option \"channel_binding\" must be disable or prefer"
+        );
+        assert_eq!(with("sslcert=a"), "connection option \"sslcert\" is not supported");
     }
 
     #[test]

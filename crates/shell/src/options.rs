@@ -9,6 +9,9 @@ use crate::output::Format;
 /// Flags of `cortexdb sql`.
 // No `Debug`: a URL can hold a password.
 #[derive(Args)]
+// As in psql, `-h` names the host. As the help flag, it would end a script with status 0.
+#[command(disable_help_flag = true)]
+#[command(arg = Arg::new("help").long("help").action(ArgAction::Help).hide(true))]
 pub struct Options {
     #[command(flatten)]
     pub(crate) login: LoginFlags,
@@ -33,9 +36,16 @@ pub(crate) struct LoginFlags {
     /// A postgres:// URL, a connection string or a database name
     #[arg(value_name = "URL")]
     pub url: Option<String>,
-    /// Server or gateway [default: PGHOST:PGPORT, or 127.0.0.1:5432]
-    #[arg(long, env = "CORTEX_LISTEN", value_name = "HOST:PORT")]
+    /// Server [default: CORTEX_LISTEN, PGHOST:PGPORT or 127.0.0.1:5432]
+    // With `env`, the program would add `-h` as a help flag. `login` reads the variable.
+    #[arg(long, value_name = "HOST:PORT")]
     pub connect: Option<String>,
+    /// Host, or directory of a Unix socket
+    #[arg(short = 'h', long, value_name = "NAME", conflicts_with = "connect")]
+    pub host: Option<String>,
+    /// Port
+    #[arg(short, long, value_name = "NUMBER", conflicts_with = "connect")]
+    pub port: Option<u16>,
     /// Role [default: PGUSER or postgres]
     #[arg(short = 'U', long, value_name = "NAME")]
     pub user: Option<String>,

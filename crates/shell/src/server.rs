@@ -7,6 +7,7 @@ use cortex_pg_client::{Canceller, ConnectionInfo, RawConnection, take_string, ta
 use tokio::runtime::Runtime;
 
 use crate::{
+    encoding,
     failure::{Failure, Result, invalid},
     output::{Column, Row},
     password,
@@ -54,6 +55,8 @@ pub(crate) struct Server {
     /// The address that has accepted the login.
     pub address: String,
     pub transaction: Transaction,
+    /// The client encoding, unless it is UTF-8.
+    pub encoding: Option<String>,
 }
 
 impl Server {
@@ -92,7 +95,14 @@ impl Server {
             match opened {
                 Ok(connection) => {
                     let (connection, transaction) = (Some(connection), Transaction::None);
-                    return Ok(Server { connection, runtime, login, address, transaction });
+                    return Ok(Server {
+                        connection,
+                        runtime,
+                        login,
+                        address,
+                        transaction,
+                        encoding: None,
+                    });
                 }
                 Err(error) => errors.push(not_connected(&address, &error)),
             }
@@ -140,6 +150,13 @@ impl Server {
                 Some(b'E') => Transaction::Failed,
                 _ => Transaction::None,
             };
+        }
+        if tag == b'S' {
+            let mut body = body.clone();
+            if take_string(&mut body)? == "client_encoding" {
+                self.encoding =
+                    Some(take_string(&mut body)?).filter(|it| encoding::is_converted(it));
+            }
         }
         decode(tag, body).map(Some)
     }
@@ -198,6 +215,8 @@ fn not_connected(address: &str, error: &cortex_pg_client::Error) -> String {
         "\nHINT:  Set PGPASSWORD, or add the password to ~/.pgpass."
     } else if error.code.is_none() && error.message.starts_with("Connection refused") {
         "\nHINT:  Start a server with \"cortexdb start\", or name one with --connect HOST:PORT."
+    } else if error.code.is_none() && error.message.starts_with("received invalid response") {
+        "\nHINT:  Use the SQL port of the server, not its HTTP port."
     } else {
         ""
     };

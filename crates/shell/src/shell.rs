@@ -27,6 +27,8 @@ use crate::{
 /// Limit on nested `\i`, which ends a script that includes itself.
 const SCRIPT_DEPTH_MAX: usize = 32;
 
+const STANDARD_INPUT: &str = "<stdin>";
+
 pub(crate) struct Shell {
     /// Shared with the completion, which reads names from the catalog.
     pub server: Rc<RefCell<Server>>,
@@ -92,7 +94,7 @@ impl Shell {
     }
 
     fn run_scripts(&mut self, scripts: Vec<Script>) -> Result<()> {
-        let mut input = Source::new("<stdin>", io::stdin());
+        let mut input = Source::new(STANDARD_INPUT, io::stdin());
         if scripts.is_empty() {
             return self.run_source(&mut input);
         }
@@ -109,6 +111,17 @@ impl Shell {
                 },
             };
             self.settle(ended, 0)?;
+        }
+        // The COPY of a `-c` has read the input, and would otherwise lose these rows silently.
+        while input.n_lines > 0 && !self.has_failed && !io::stdin().is_terminal() {
+            let Some(line) = input.data_line()? else { break };
+            if !line.trim_ascii().is_empty() {
+                return invalid(format!(
+                    "COPY has stored only the rows before the end marker \\., but standard input \
+                     continues in line {}",
+                    input.n_lines
+                ));
+            }
         }
         Ok(())
     }
@@ -180,6 +193,11 @@ impl Shell {
         self.keeps_going || self.is_at_prompt()
     }
 
+    /// Returns true unless the running input is a script file.
+    pub fn reads_standard_input(&self) -> bool {
+        self.scripts.last().is_none_or(|name| name == STANDARD_INPUT)
+    }
+
     /// Returns true if the running input was typed or pasted.
     pub fn is_at_prompt(&self) -> bool {
         self.is_interactive && self.scripts.is_empty()
@@ -208,7 +226,14 @@ impl Shell {
             let ended = match editor.line(&self.prompt(&splitter)) {
                 Ok(None) => return Ok(()),
                 Ok(Some(text)) => self.run_typed(&text, &mut splitter, &mut editor),
-                Err(Failure::Interrupted) => Err(Failure::Interrupted),
+                Err(failure @ (Failure::Interrupted | Failure::Invalid(_))) => {
+                    if let Some(message) = failure.message() {
+                        self.output.message(&format!("error: {message}"))?;
+                    }
+                    splitter.take();
+                    editor.discard();
+                    continue;
+                }
                 Err(failure) => return Err(failure),
             };
             match ended {
@@ -217,6 +242,8 @@ impl Shell {
                 Err(Failure::Connection(message)) => {
                     self.output.message(&message)?;
                     if !self.server.borrow().is_connected() {
+                        // A password prompt must not read the input either.
+                        editor.discard_typed()?;
                         self.reconnect()?;
                     }
                 }
@@ -225,6 +252,7 @@ impl Shell {
             // The remaining input may depend on the statement that has not finished.
             splitter.take();
             editor.discard();
+            editor.discard_typed()?;
         }
     }
 
@@ -243,7 +271,8 @@ impl Shell {
             "help" if splitter.is_empty() => vec![Item::Command("?".into())],
             _ => splitter.push(text, 0),
         };
-        let ends_entry = matches!(items.last(), Some(Item::Command(it)) if it == "g" || it == "r");
+        let ends_entry =
+            matches!(items.last(), Some(Item::Command(it)) if matches!(&**it, "g" | "gx" | "r"));
         editor.history_line(text, splitter.is_empty() || ends_entry);
         for item in items {
             editor.expire_names();

@@ -20,6 +20,12 @@ pub(crate) trait Lines {
     /// Returns true if a user has yet to type the next line.
     fn is_typed(&self) -> bool;
 
+    /// Drops the input that was typed ahead, or pasted without the marks of a bracketed paste.
+    fn discard_typed(&mut self) -> Result<()>;
+
+    /// Returns true if the lines are converted from UTF-16.
+    fn is_utf16(&self) -> bool;
+
     /// Returns the number of lines that have been read from a script.
     fn n_lines(&self) -> usize;
 }
@@ -89,14 +95,14 @@ impl Source {
         } else if line.len() > TEXT_BYTES_MAX {
             "is longer than the limit on a statement"
         } else if is_only_line && line.trim_ascii_end().contains(&b'\r') {
-            // A comment would hide the rest of the file.
+            // A backslash command would hide the rest of the file.
             "ends with a carriage return alone; save the file with LF or CRLF line endings"
         } else if let Ok(line) = String::from_utf8(line) {
             return Ok(Some(line));
         } else if self.is_utf16 {
             "is not valid UTF-16, although the file begins as UTF-16"
         } else {
-            "is not valid UTF-8; save the file as UTF-8, or convert it with iconv"
+            "is not valid UTF-8; convert the file with iconv, and remove any SET client_encoding"
         };
         invalid(format!("could not read \"{}\": line {} {cause}", self.name, self.n_lines))
     }
@@ -112,6 +118,14 @@ impl Lines for Source {
 
     fn is_typed(&self) -> bool {
         false
+    }
+
+    fn discard_typed(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    fn is_utf16(&self) -> bool {
+        self.is_utf16
     }
 
     fn n_lines(&self) -> usize {

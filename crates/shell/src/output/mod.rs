@@ -89,6 +89,10 @@ enum Rows {
 
 pub(crate) struct Output {
     pub style: Style,
+    /// True if a table that is wider than the terminal is expanded (`\x auto`).
+    pub is_auto_expanded: bool,
+    /// The positions of the columns that the current result shows as UTF-8.
+    decoded_columns: Vec<usize>,
     writer: Box<dyn Write>,
     is_terminal: bool,
     rows: Option<Rows>,
@@ -102,7 +106,14 @@ pub(crate) fn say(message: &str) {
 impl Output {
     pub fn standard(style: Style) -> Output {
         let (writer, is_terminal) = (BufWriter::new(io::stdout()), io::stdout().is_terminal());
-        Output { style, writer: Box::new(writer), is_terminal, rows: None }
+        Output {
+            style,
+            is_auto_expanded: false,
+            decoded_columns: Vec::new(),
+            writer: Box::new(writer),
+            is_terminal,
+            rows: None,
+        }
     }
 
     /// Writes bytes unchanged to a file or a pipe, and as printable text to a terminal.
@@ -138,8 +149,14 @@ impl Output {
     }
 
     pub fn begin_rows(&mut self, columns: Vec<Column>) -> Result<()> {
+        // CSV has the bytes of the server.
+        let is_decoded =
+            |n: &usize| self.style.format != Format::Csv && columns[*n].kind != Kind::Binary;
+        self.decoded_columns = (0..columns.len()).filter(is_decoded).collect();
         self.rows = Some(match self.style.format {
-            Format::Table => Rows::Table(Table::new(columns, self.style)),
+            Format::Table => {
+                Rows::Table(Table::new(columns, self.style).expanded_above(self.width_max()))
+            }
             Format::Json => Rows::Json(Json::new(columns)),
             Format::Csv => {
                 if !self.style.is_tuples_only {
@@ -149,6 +166,18 @@ impl Output {
             }
         });
         Ok(())
+    }
+
+    /// Returns the width above which a table is expanded.
+    fn width_max(&self) -> Option<usize> {
+        let size = self.is_auto_expanded.then(|| rustix::termios::tcgetwinsize(io::stdout()))?;
+        size.ok().map(|it| usize::from(it.ws_col)).filter(|width| *width > 0)
+    }
+
+    /// Returns true if `row` would replace bytes of a value, because they are not UTF-8.
+    pub fn would_garble(&self, row: &Row) -> bool {
+        let mut values = self.decoded_columns.iter().filter_map(|n| row.get(*n)?.as_deref());
+        self.rows.is_some() && values.any(|it| str::from_utf8(it).is_err())
     }
 
     pub fn row(&mut self, row: &Row) -> Result<()> {

@@ -26,6 +26,8 @@ pub(super) struct Table {
     n_held_bytes: usize,
     n_held_lines: usize,
     n_written_rows: usize,
+    /// The table is expanded if its first batch is wider.
+    width_max: Option<usize>,
 }
 
 /// Returns the text of a cell, in which the only control characters are line feeds.
@@ -54,7 +56,21 @@ impl Table {
         let names: Vec<String> = columns.iter().map(|column| cell(&column.name)).collect();
         let widths = names.iter().map(|it| if style.is_expanded { 0 } else { width(it) }).collect();
         let (held, n_held_bytes, n_held_lines, n_written_rows) = (Vec::new(), 0, 0, 0);
-        Table { columns, style, names, widths, held, n_held_bytes, n_held_lines, n_written_rows }
+        Table {
+            columns,
+            style,
+            names,
+            widths,
+            held,
+            n_held_bytes,
+            n_held_lines,
+            n_written_rows,
+            width_max: None,
+        }
+    }
+
+    pub fn expanded_above(self, width_max: Option<usize>) -> Table {
+        Table { width_max, ..self }
     }
 
     /// Adds a row, and returns the text of a batch if the row completes it.
@@ -91,6 +107,9 @@ impl Table {
     }
 
     fn batch(&mut self) -> String {
+        // Each column has a space on both sides, and a bar between it and the next column.
+        let line_width = self.widths.iter().map(|it| it + 3).sum::<usize>().saturating_sub(1);
+        self.style.is_expanded |= self.width_max.take().is_some_and(|max| line_width > max);
         let mut text = String::new();
         if self.n_written_rows == 0 && !self.style.is_expanded && !self.style.is_tuples_only {
             self.write_aligned(&mut text, &self.names, true);
@@ -195,6 +214,13 @@ mod tests {
         let expected = "-[ RECORD 1 ]----\nid   | 1\nname | a         +\n     | 0123456789\n\n";
         assert_eq!(text(table(true), &[["1", "a\n0123456789"]]), expected);
         assert_eq!(text(table(true), &[]), "(0 rows)\n\n");
+    }
+
+    #[test]
+    fn table_is_expanded_only_above_the_given_width() {
+        let shown = |width| text(table(false).expanded_above(Some(width)), &[["1", "a"]]);
+        assert!(shown(11).starts_with(" id | name \n"));
+        assert!(shown(10).starts_with("-[ RECORD 1 ]"));
     }
 
     #[test]

@@ -34,6 +34,17 @@ fn flags_urls_and_variables_select_the_login() -> Result<()> {
     ] {
         it.finish(it.command(&WHO)?.args(arguments).env_remove("PGPORT"))?.assert(0, out, &[]);
     }
+    let port = it.server.target.port.to_string();
+    let as_in_psql = ["-h", "127.0.0.1", "-p", &port, "-d", "shop"];
+    it.finish(it.command(&WHO)?.args(as_in_psql).env_remove("PGPORT"))?.assert(
+        0,
+        "postgres,shop\n",
+        &[],
+    );
+    it.run(&["-h"])?.assert(2, "", &["--host"]);
+    it.run(&[&format!("{url}?sslcert=a")])?.assert(2, "", &["\"sslcert\" is not supported"]);
+    let http = it.server.http_address()?.to_string();
+    it.run(&["--connect", &http])?.assert(2, "", &["not its HTTP port"]);
     let variables = [("PGUSER", "ann"), ("PGPASSWORD", "p@ss"), ("PGDATABASE", "shop")];
     it.finish(it.command(&WHO)?.envs(variables))?.assert(0, "ann,shop\n", &[]);
     let zone = ["--format=csv", "-t", "-c", "SHOW TimeZone"];
@@ -89,5 +100,9 @@ fn tls_ca_verifies_the_certificate() -> Result<()> {
     let run = |file: &str| it.finish(it.command(&WHO)?.args(["--tls-ca", file]));
     run(&own)?.assert(0, "postgres,postgres\n", &[]);
     run(&other)?.assert(2, "", &["certificate"]);
+    fs::create_dir(it.path(".postgresql"))?;
+    fs::copy(&own, it.path(".postgresql/root.crt"))?;
+    let verified = it.finish(it.command(&WHO)?.env("PGSSLMODE", "verify-full"))?;
+    verified.assert(0, "postgres,postgres\n", &[]);
     Ok(())
 }

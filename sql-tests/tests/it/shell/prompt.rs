@@ -135,3 +135,35 @@ fn lost_connection_is_reopened_without_a_retry() -> Result<()> {
     terminal.press(inserts, &["was lost", "Reconnected", PROMPT])?;
     terminal.press("TABLE t;\r", &["(0 rows)"])
 }
+
+#[test]
+fn input_typed_ahead_is_dropped_after_a_lost_connection_or_a_failed_copy() -> Result<()> {
+    let it = Fixture::new()?;
+    it.prepare("CREATE TABLE t (a int)")?;
+    let mut terminal = open(&it)?;
+    // More than the buffers of the line editor and the terminal hold.
+    let inserts = "INSERT INTO t VALUES (2);\r".repeat(400);
+    let lost = "BEGIN;\rINSERT INTO t VALUES (1);\rSELECT pg_terminate_backend(pg_backend_pid());";
+    terminal.press(&format!("{lost}\r{inserts}COMMIT;\r"), &["Reconnected", PROMPT])?;
+    terminal.press(&format!("COPY missing FROM STDIN;\r{inserts}\\.\r"), &["42P01", PROMPT])?;
+    terminal.press("SELECT 111 * (count(*) + 7) FROM t;\r", &["777", PROMPT])?;
+    terminal.press(&format!("{UP}{UP}\r"), &["42P01", PROMPT])
+}
+
+#[test]
+fn byte_that_is_not_utf8_keeps_the_shell_and_its_transaction() -> Result<()> {
+    let it = Fixture::new()?;
+    let mut terminal = open(&it)?;
+    terminal.press("BEGIN;\r", &["postgres=*> "])?;
+    terminal.send(b"SELECT 'Z\xfcrich';\rCOMMIT;\r", &["not valid UTF-8", "postgres=*> "])?;
+    terminal.press("SELECT 3 * 111;\r", &["333", "postgres=*> "])
+}
+
+#[test]
+fn gx_and_x_auto_expand_a_table() -> Result<()> {
+    let it = Fixture::new()?;
+    let mut terminal = open(&it)?;
+    terminal.press("SELECT 1 AS a \\gx\r", &["-[ RECORD 1 ]", PROMPT])?;
+    terminal.press("\\x auto\rSELECT 1;\r", &["(1 row)", PROMPT])?;
+    terminal.press("SELECT repeat('x', 300);\r", &["-[ RECORD 1 ]", PROMPT])
+}

@@ -1,6 +1,10 @@
 //! `-c`, `-f` and standard input: output, errors, COPY and signals.
 
-use std::process::{Command, Stdio};
+use std::{
+    io::{Read, Write},
+    net::TcpListener,
+    process::{Command, Stdio},
+};
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::KillAtEnd;
@@ -101,6 +105,79 @@ fn copy_moves_rows_between_scripts_files_and_tables() -> Result<()> {
 }
 
 #[test]
+fn rows_of_a_rejected_copy_command_do_not_run() -> Result<()> {
+    let it = Fixture::new()?;
+    for command in [
+        "\\copy t from pstdin",
+        "\\copy t form stdin",
+        "\\COPY missing from stdin",
+        "\\restrict k\n\\copy t from stdin",
+    ] {
+        let script = format!("{command}\nSELECT 1;\n\\.\nSELECT 2;");
+        it.run_with_input(&[CSV, BARE, "--keep-going"], script)?.assert(1, "2\n", &[]);
+    }
+    Ok(())
+}
+
+#[test]
+fn copy_loses_neither_rows_after_an_end_marker_nor_an_existing_file() -> Result<()> {
+    let it = Fixture::new()?;
+    it.prepare("CREATE TABLE t (a text)")?;
+    let rows = "a\n\\.\nb\n";
+    it.write("a.csv", rows)?;
+    it.run(&["-c", "\\copy t from a.csv csv"])?.assert(1, "", &["end marker \\. in line 2"]);
+    it.run(&["-c", "\\copy missing to a.csv"])?.assert(1, "", &["42P01"]);
+    assert_eq!(it.read("a.csv")?, rows);
+    it.run(&["-c", "\\copy t to a.csv"])?.assert(0, "COPY 0\n", &[]);
+    assert_eq!(it.read("a.csv")?, "");
+    let piped = it.run_with_input(&["-c", "COPY t FROM STDIN CSV"], rows)?;
+    piped.assert(1, "COPY 1\n", &["continues in line 3"]);
+    Ok(())
+}
+
+#[test]
+fn other_client_encoding_fails_instead_of_corrupting_text() -> Result<()> {
+    let it = Fixture::new()?;
+    it.prepare("CREATE TABLE t (a text)")?;
+    let run = |script: &[u8]| {
+        let script = [b"SET client_encoding = 'LATIN1';\n", script].concat();
+        it.run_with_input(&["-q", "--format=json"], script)
+    };
+    for script in ["INSERT INTO t VALUES ('ü');", "SELECT chr(252);", "COPY t FROM stdin;\nü\n\\."]
+    {
+        run(script.as_bytes())?.assert(1, "", &["remove SET client_encoding"]);
+    }
+    it.write("a.csv", b"\xff\xfe\xfc\0\n\0")?;
+    it.run(&["-c", "\\copy t from a.csv (encoding 'LATIN1')"])?.assert(1, "", &["is UTF-16"]);
+    let dump = b"COPY t FROM stdin;\n\xfc\n\\.\nRESET client_encoding;\nTABLE t;";
+    run(dump)?.assert(0, "[{\"a\":\"ü\"}]\n", &[]);
+    Ok(())
+}
+
+#[test]
+fn second_sigint_ends_a_script_while_the_server_hangs() -> Result<()> {
+    let it = Fixture::new()?;
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    // The cancel request would outlast the wait for the exit.
+    let url = format!("postgres://{}?sslmode=disable&connect_timeout=600", listener.local_addr()?);
+    let child = KillAtEnd(it.command(&[&url, "-c", "SELECT 1"])?.spawn()?);
+    let (mut session, _) = listener.accept()?;
+    // AuthenticationOk and ReadyForQuery.
+    session.write_all(b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I")?;
+    let (mut received, mut byte) = (Vec::new(), [0]);
+    while !received.ends_with(b"SELECT 1") {
+        session.read_exact(&mut byte)?;
+        received.extend(byte);
+    }
+    let interrupt = || Command::new("kill").args(["-INT", &child.0.id().to_string()]).status();
+    ensure!(interrupt()?.success());
+    let _cancel_request = listener.accept()?;
+    ensure!(interrupt()?.success());
+    it.ended(child)?.assert(130, "", &[]);
+    Ok(())
+}
+
+#[test]
 fn backslash_d_lists_and_describes_objects() -> Result<()> {
     let it = Fixture::new()?;
     it.prepare(
@@ -175,7 +252,7 @@ fn help_fits_a_screen_and_the_manual_has_every_flag() -> Result<()> {
     let flags = help.lines().filter_map(|line| line.split("  ").find(|it| it.starts_with('-')));
     let flags = flags.filter_map(|it| it.split(' ').find(|word| word.starts_with("--")));
     let flags = Vec::from_iter(flags.filter(|flag| *flag != "--help"));
-    assert_eq!(flags.len(), 11, "{help}");
+    assert_eq!(flags.len(), 13, "{help}");
     assert!(flags.iter().all(|flag| manual.contains(&format!("`{flag}`"))), "{flags:?}");
     assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 100), "{help}");
     Ok(())

@@ -78,7 +78,12 @@ impl Terminal {
 impl Terminal {
     /// Types keys, and then waits for each of the texts in order.
     pub fn press(&mut self, keys: &str, texts: &[&str]) -> Result<()> {
-        self.master.write_all(keys.as_bytes())?;
+        self.send(keys.as_bytes(), texts)
+    }
+
+    /// Like `press`, but the bytes need not be UTF-8.
+    pub fn send(&mut self, bytes: &[u8], texts: &[&str]) -> Result<()> {
+        self.master.write_all(bytes)?;
         texts.iter().try_for_each(|text| self.await_text(text))
     }
 
