@@ -9,7 +9,7 @@
 //! upper    blocks of m ids, one for each layer above
 //! ```
 //!
-//! A record occupies whole cache lines, and a traversal reads nothing else of a node. Memory grows
+//! A record occupies whole cache lines, and a traversal seldom reads more of a node. Memory grows
 //! one chunk at a time and never moves.
 
 mod ranks;
@@ -142,6 +142,7 @@ pub(crate) struct Layout {
     payload: Payload,
     metric: Metric,
     element: Element,
+    dim: usize,
     /// See [`Options::is_direct`].
     is_direct: bool,
     /// Values, bytes of codes or words of a payload, with padding.
@@ -183,6 +184,7 @@ impl Layout {
             payload,
             metric: options.metric,
             element: options.element,
+            dim,
             is_direct: options.is_direct(),
             n_payload,
             n_values,

@@ -8,6 +8,7 @@ use cortex_vector_index::{
     Element, Engine, Filter, Hit, KeySet, LATEST, Metric, Options, Point, Quantization, Request,
     Vector, VectorIndex, build, ef_per_shard,
 };
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const N: usize = 6_000;
 
@@ -67,6 +68,35 @@ fn graph_finds_95_percent_at_defaults_and_every_point_itself() {
         let found = recall_at_10(&*index, &data.queries, Filter::All);
         assert!(found >= 0.95, "recall is {found}");
         assert_finds_itself(&*index, &data.vectors, |_| true);
+    }
+}
+
+#[test]
+fn graph_finds_95_percent_of_vectors_that_are_far_from_the_origin() {
+    use Metric::{Cosine, InnerProduct, L2};
+    let rng = &mut StdRng::seed_from_u64(1);
+    // The dimensions, and the center and the width of each of them.
+    for (metric, element, (dim, center, width)) in [
+        (L2, Element::F32, (2, 48.8, 0.1)),
+        (L2, Element::F32, (32, 100.0, 3.0)),
+        (L2, Element::F32, (32, 8.0, 3.0)),
+        (L2, Element::F32, (8, 1e-10, 1e-12)),
+        (L2, Element::F16, (16, 100.0, 3.0)),
+        (Cosine, Element::F32, (32, 2.0, 0.1)),
+        (Cosine, Element::F16, (32, 2.0, 0.1)),
+        (InnerProduct, Element::F32, (8, 100.0, 1.0)),
+    ] {
+        let mut vectors = |n: usize| {
+            let mut value = || center + width * rng.random::<f32>();
+            Vec::from_iter((0..n).map(|_| Vec::from_iter((0..dim).map(|_| value()))))
+        };
+        let (truth, filters, is_real) = Default::default();
+        let data = Data { vectors: vectors(3_000), queries: vectors(50), truth, filters, is_real };
+        let index = built(&Options { element, ..Options::new(dim, metric) }, &data);
+        let found = recall_at_10(&*index, &data.queries, Filter::All);
+        // The inner product is no distance, so its graph finds less on such data without codes too.
+        let wanted = if metric == InnerProduct { 0.85 } else { 0.95 };
+        assert!(found >= wanted, "{metric:?} of {element:?} around {center}: recall is {found}");
     }
 }
 

@@ -7,6 +7,11 @@ use crate::{
     quantize::{self, Probe, nan_last},
 };
 
+/// The full vectors are compared if their squared distance is below this many standard deviations
+/// of its estimate from int8 codes. Otherwise the codes would decide at random among vectors that
+/// are far from the origin compared to their spread.
+const DEVIATIONS_MIN: f64 = 32.0;
+
 impl Slots {
     /// Returns the rank that orders the answer, from the full vectors. With int4 codes, the rank is
     /// an estimate.
@@ -37,7 +42,7 @@ impl Slots {
         quantize::rank_of(self.layout.metric, probe, norm2, dot, l2)
     }
 
-    /// Returns the rank that orders the traversal, from codes if there are any.
+    /// Returns the rank that orders the traversal, from codes if there are any and they suffice.
     #[inline]
     pub(crate) fn rank(&self, probe: &Probe, id: u32) -> f32 {
         let (factor, norm2) = self.factor_and_norm2(id);
@@ -68,10 +73,47 @@ impl Slots {
             // The last two are direct, and have their rank.
             Payload::Codes | Payload::Words | Payload::Sparse => {
                 let codes = plain_i8(record, self.layout.n_payload);
-                self.kernels.dot_i8(&probe.codes, codes, self.code_sum(id)) as f32
+                let dot = self.kernels.dot_i8(&probe.codes, codes, self.code_sum(id)) as f32;
+                let sides = [(norm2, self.residual(id)), (probe.norm2, probe.residual)];
+                if self.is_blurred(dot * (factor * probe.factor), sides) {
+                    return self.exact_rank(probe, id) as f32;
+                }
+                dot
             }
         };
         self.rank_of_dot(dot * (factor * probe.factor), norm2, probe.norm2)
+    }
+
+    /// True if a product of int8 codes says too little about the distance of two vectors. Each is
+    /// given by its squared norm and its residual.
+    #[inline]
+    fn is_blurred(&self, dot: f32, sides: [(f32, f32); 2]) -> bool {
+        let is_cosine = self.layout.metric == Metric::Cosine;
+        let [(a, off_a), (b, off_b)] = sides
+            .map(|(norm2, off)| (if is_cosine { 1.0 } else { f64::from(norm2) }, f64::from(off)));
+        let distance2 = (a + b - 2.0 * f64::from(dot)).max(0.0);
+        // The errors of the dimensions are independent, so this is `dim` times the variance.
+        let noise = 4.0 * (a * off_b * off_b + b * off_a * off_a);
+        distance2 * distance2 * (self.layout.dim as f64) < DEVIATIONS_MIN * DEVIATIONS_MIN * noise
+            && !sides.iter().any(|it| quantize::is_loose(self.layout.metric, it.0))
+    }
+
+    /// Like `rank_between`, from the full vectors of two entries with int8 codes.
+    #[cold]
+    fn exact_rank_between(&self, a: u32, b: u32) -> f32 {
+        let (factor, mut norm2) = self.factor_and_norm2(a);
+        let values = match self.fixed(a) {
+            Some((codes, rests)) => {
+                // For cosine the factor has the length in it.
+                norm2 = if self.layout.metric == Metric::Cosine { 1.0 } else { norm2 };
+                let unit = factor * quantize::REST;
+                let fixed =
+                    codes.iter().zip(rests).map(|(code, rest)| quantize::fixed(*code, *rest));
+                fixed.map(|it| it as f32 * unit).collect()
+            }
+            None => self.halves(a).iter().map(|it| half::f16::from_bits(*it).to_f32()).collect(),
+        };
+        self.exact_rank(&Probe { values, norm2, ..Probe::default() }, b) as f32
     }
 
     #[inline]
@@ -106,6 +148,10 @@ impl Slots {
         }
         let (x, y, n) = (self.record(a), self.record(b), self.layout.n_payload);
         let dot = match self.layout.payload {
+            // A difference of norms would cancel for vectors that are far from the origin.
+            Payload::F32 if self.layout.metric == Metric::L2 => {
+                return self.kernels.l2_f32(plain_f32(x, n), plain_f32(y, n));
+            }
             Payload::F32 => self.kernels.dot_f32(plain_f32(x, n), plain_f32(y, n)),
             Payload::F16 => self.kernels.dot_halves(plain_u16(x, n), plain_u16(y, n)),
             Payload::Nibbles => {
@@ -113,7 +159,13 @@ impl Slots {
                 int4::dot_between(dot, self.code_sum(a) + self.code_sum(b), 2 * n) as f32
             }
             Payload::Codes | Payload::Words | Payload::Sparse => {
-                self.kernels.dot_i8(plain_i8(x, n), plain_i8(y, n), self.code_sum(b)) as f32
+                let dot =
+                    self.kernels.dot_i8(plain_i8(x, n), plain_i8(y, n), self.code_sum(b)) as f32;
+                let sides = [(norm2_a, self.residual(a)), (norm2_b, self.residual(b))];
+                if self.is_blurred(dot * (factor_a * factor_b), sides) {
+                    return self.exact_rank_between(a, b);
+                }
+                dot
             }
         };
         self.rank_of_dot(dot * (factor_a * factor_b), norm2_a, norm2_b)
