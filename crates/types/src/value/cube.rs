@@ -29,6 +29,11 @@ const SURFACE_TOLERANCE: f64 = 1e-6;
 /// Set beside the number of dimensions in the binary format if only one corner follows.
 const POINT_BIT: u32 = 1 << 31;
 
+/// In a key, these precede the next coordinate that is not 0, or end a corner.
+const NEGATIVE: u8 = 1;
+const ZEROS: u8 = 2;
+const POSITIVE: u8 = 3;
+
 /// For each dimension, the coordinates of two opposite corners in their written order.
 #[derive(Clone, Debug)]
 pub struct Cube(pub Vec<[f64; 2]>);
@@ -162,14 +167,20 @@ impl TypeModule for Cubes {
         reader.end().and_then(|()| cube.datum(ty))
     }
 
-    /// Equal cubes have equal keys. The order is that of `compare` for cubes with equally many
-    /// dimensions: no key could follow it for others.
+    /// Equal cubes have equal keys. A corner sorts as if it had a 0 in all further dimensions, which
+    /// is the order of `compare` for points, and for cubes with equally many dimensions. For other
+    /// cubes `compare` is not transitive, as in PostgreSQL.
     fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
         let (spans, mut key) =
             (Cube::parse(value).map(|it| it.spans()).unwrap_or_default(), Vec::new());
-        for bound in [0, 1].into_iter().flat_map(|side| spans.iter().map(move |it| it[side])) {
-            encode_datum(&mut key, &Datum::Float8(bound), SqlType::Float8, KeyOrder::default());
+        for side in [0, 1] {
+            for (bound, at) in spans.iter().map(|it| it[side]).zip(0..).filter(|it| it.0 != 0.0) {
+                key.extend(if bound < 0.0 { [NEGATIVE, at] } else { [POSITIVE, !at] });
+                encode_datum(&mut key, &Datum::Float8(bound), SqlType::Float8, KeyOrder::default());
+            }
+            key.push(ZEROS);
         }
+        key.push(spans.len() as u8);
         encode_bytes(out, &key);
     }
 
@@ -178,18 +189,22 @@ impl TypeModule for Cubes {
     }
 
     fn decode_key(&self, ty: SqlType, bytes: &[u8]) -> Result<Datum, ValueError> {
-        let (key, mut bounds) = (decode_bytes(bytes)?.0, Vec::new());
-        let mut rest = &key[..];
-        while !rest.is_empty() {
-            let (Datum::Float8(bound), len) =
-                decode_datum(rest, SqlType::Float8, KeyOrder::default())?
-            else {
-                return Err(malformed());
-            };
-            bounds.push(bound);
-            rest = &rest[len..];
+        let key = decode_bytes(bytes)?.0;
+        let (n_dimensions, mut rest) = key.split_last().ok_or_else(malformed)?;
+        let mut spans = vec![[0.0; 2]; usize::from(*n_dimensions)];
+        for side in [0, 1] {
+            while let [sign @ (NEGATIVE | POSITIVE), at, value @ ..] = rest {
+                let (Datum::Float8(bound), len) =
+                    decode_datum(value, SqlType::Float8, KeyOrder::default())?
+                else {
+                    return Err(malformed());
+                };
+                let at = usize::from(if *sign == NEGATIVE { *at } else { !*at });
+                spans.get_mut(at).ok_or_else(malformed)?[side] = bound;
+                rest = &value[len..];
+            }
+            rest = rest.strip_prefix(&[ZEROS]).ok_or_else(malformed)?;
         }
-        let (lower, upper) = bounds.split_at(bounds.len() / 2);
-        Cube(lower.iter().zip(upper).map(|(one, other)| [*one, *other]).collect()).datum(ty)
+        Cube(spans).datum(ty)
     }
 }
