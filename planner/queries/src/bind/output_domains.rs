@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use cortex_shard_api::Oid;
-use sqlparser::ast::{Expr, Query, SelectItem, SetExpr};
+use sqlparser::ast::{Expr, Query, SetExpr};
 
 use super::{Binder, Clause, Scope};
 use crate::{PlanError, query::BoundQuery};
@@ -29,10 +29,11 @@ impl Binder<'_> {
         Ok((bound, domains))
     }
 
-    /// Records the domain of the select item at an output position, if the caller collects them.
-    pub(crate) fn note_item_domain(
+    /// Records the domain at an output position of a select list or of a row of VALUES, if the caller
+    /// collects them.
+    pub(crate) fn note_item_domain<T>(
         &mut self,
-        list: &[SelectItem],
+        list: &[T],
         position: usize,
         expr: &Expr,
         scope: &Scope,
@@ -47,7 +48,7 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the domain that all branches of a set operation have at a position.
+/// Returns the domain that all branches of a set operation and all rows of VALUES have at a position.
 fn output_domain(
     items: &HashMap<(usize, usize), Oid>,
     body: &SetExpr,
@@ -55,12 +56,14 @@ fn output_domain(
 ) -> Option<Oid> {
     let (mut pending, mut common) = (vec![body], None);
     while let Some(body) = pending.pop() {
+        let mut add = |list: usize| {
+            let domain = *items.get(&(list, position))?;
+            (*common.get_or_insert(domain) == domain).then_some(())
+        };
         match body {
-            SetExpr::Select(select) => {
-                let domain = *items.get(&(select.projection.as_ptr().addr(), position))?;
-                if *common.get_or_insert(domain) != domain {
-                    return None;
-                }
+            SetExpr::Select(select) => add(select.projection.as_ptr().addr())?,
+            SetExpr::Values(values) => {
+                values.rows.iter().try_for_each(|row| add(row.content.as_ptr().addr()))?
             }
             SetExpr::Query(query) => pending.push(&query.body),
             SetExpr::SetOperation { left, right, .. } => pending.extend([&**left, &**right]),

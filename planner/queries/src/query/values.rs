@@ -31,7 +31,9 @@ impl Binder<'_> {
         for (index, row) in values.rows.iter().enumerate() {
             let mut cells = Vec::with_capacity(row.content.len());
             for item in &row.content {
+                let position = cells.len();
                 cells.extend(self.bind_list_item(item, &scope, Clause::Values)?);
+                self.note_item_domain(&row.content, position, item, &scope);
             }
             if index == 0 {
                 columns.resize(cells.len(), Vec::new());
