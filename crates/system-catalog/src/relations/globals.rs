@@ -74,7 +74,11 @@ pub(super) fn tablespace_of(table: &Table, relation: Oid) -> Datum {
 
 fn pg_tablespace(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     rows.push_text(include_str!("facts/pg_tablespace.tsv"), |_| true)?;
-    let tables = source.catalog.tables.values();
+    // As in PostgreSQL, tablespaces belong to all databases.
+    let all = source.session.store().current();
+    let others =
+        all.tables.values().filter(|it| !source.catalog.tables.contains_key(&it.descriptor.oid));
+    let tables = source.catalog.tables.values().chain(others);
     let used = tables.flat_map(|it| it.hints.tablespaces.values().map(|name| (name, it.owner)));
     for (name, owner) in BTreeMap::from_iter(used) {
         rows.push([
