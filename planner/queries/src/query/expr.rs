@@ -5,16 +5,21 @@
 
 use std::sync::Arc;
 
-use cortex_functions::{lower as functions, registry::ResolvedCall};
+use cortex_functions::{
+    effects::has_call,
+    lower as functions,
+    registry::{ResolvedCall, is_routine},
+};
 use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueErrorKind,
     value::{ArrayValue, arrow},
 };
 use datafusion::{
+    arrow::datatypes::DataType,
     common::Spans,
     logical_expr::{
-        BinaryExpr, Case, Expr, LogicalPlan, Operator, Subquery, expr::InList, expr::InSubquery,
-        expr::Placeholder,
+        BinaryExpr, Case, Expr, LogicalPlan, Operator, Subquery, cast, expr::InList,
+        expr::InSubquery, expr::Placeholder,
     },
 };
 
@@ -140,15 +145,22 @@ fn lower_case(
     branches: &[(TypedExpr, TypedExpr)],
     otherwise: Option<&TypedExpr>,
 ) -> Result<Expr, PlanError> {
-    let when_then_expr = branches
+    let mut when_then_expr = branches
         .iter()
         .map(|(condition, value)| Ok((Box::new(lower(condition)?), Box::new(lower(value)?))))
         .collect::<Result<Vec<_>, PlanError>>()?;
-    let else_expr = match otherwise {
-        Some(otherwise) => Some(Box::new(lower(otherwise)?)),
-        None => None,
-    };
-    Ok(Expr::Case(Case { expr: None, when_then_expr, else_expr }))
+    let mut else_expr = otherwise.map(lower).transpose()?.map(Box::new);
+    // DataFusion rewrites a boolean CASE with AND and OR, whose constant calls are made in advance.
+    let guards_call = branches.first().is_some_and(|it| it.1.ty.ty == SqlType::Bool)
+        && (when_then_expr.iter().flat_map(|it| [&it.0, &it.1]).chain(&else_expr).skip(1))
+            .any(|it| has_call(it, &is_routine));
+    if !guards_call {
+        return Ok(Expr::Case(Case { expr: None, when_then_expr, else_expr }));
+    }
+    for value in when_then_expr.iter_mut().map(|it| &mut it.1).chain(&mut else_expr) {
+        **value = cast(std::mem::take(value), DataType::Int32);
+    }
+    Ok(cast(Expr::Case(Case { expr: None, when_then_expr, else_expr }), DataType::Boolean))
 }
 
 fn lower_is_distinct(

@@ -4,7 +4,9 @@
 //! the policy of a tenant depends on.
 
 use cortex_functions::{
+    effects::has_call,
     lower::runs_in_shard,
+    registry::is_routine,
     walk::{Walk, WalkPlan},
 };
 use datafusion::{
@@ -19,6 +21,11 @@ use crate::PlanError;
 fn asks_session(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if !runs_in_shard(&call.func))
         && !expr.exists(|it| Ok(needs_row(it))).unwrap_or(true)
+}
+
+fn is_conditional(expr: &Expr) -> bool {
+    matches!(expr, Expr::Case(_))
+        || matches!(expr, Expr::ScalarFunction(call) if call.name() == "coalesce")
 }
 
 fn needs_row(expr: &Expr) -> bool {
@@ -45,8 +52,13 @@ pub fn compute_session_values(
     let computed = plan.rewrite_down_with_subqueries(|plan| {
         let LogicalPlan::Filter(mut filter) = plan else { return Ok(Transformed::no(plan)) };
         let predicate = filter.predicate.transform_down(|expr| {
-            Ok(match asks_session(&expr).then(|| constant(&expr, state)) {
+            // The failure of a user's function ends the statement, so a branch keeps its call.
+            let guards_call = is_conditional(&expr) && has_call(&expr, &is_routine);
+            let is_computed =
+                asks_session(&expr) || guards_call && !expr.exists(|it| Ok(needs_row(it)))?;
+            Ok(match is_computed.then(|| constant(&expr, state)) {
                 Some(Ok(value)) => Transformed::yes(Expr::Literal(value, None)),
+                _ if guards_call => Transformed::new(expr, false, TreeNodeRecursion::Jump),
                 Some(Err(_)) | None => Transformed::no(expr),
             })
         })?;
