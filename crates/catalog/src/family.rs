@@ -347,10 +347,20 @@ impl Table {
 
     /// Returns the table that stores the row with this key.
     pub fn storing(&self, key: &[u8]) -> &Arc<TableDescriptor> {
-        match &self.family {
-            Some(family) => &family.storing(key).table.descriptor,
-            None => &self.descriptor,
-        }
+        self.storing_member(key).1
+    }
+
+    /// Like `storing`, with the position of that table in the family.
+    pub fn storing_member(&self, key: &[u8]) -> (usize, &Arc<TableDescriptor>) {
+        let Some(family) = &self.family else { return (0, &self.descriptor) };
+        let at = family.member_of_key(key);
+        (at, &family.members[at].table.descriptor)
+    }
+
+    /// True for a partitioned table whose partitions all have a copy of the index at this position.
+    pub fn has_index_in_all_partitions(&self, index: usize) -> bool {
+        let has_copy = |it: &Member| it.own_index(self, Arbiter::Index(index)).is_some();
+        self.is_partitioned() && self.family.iter().flat_map(|it| it.leaves()).all(has_copy)
     }
 
     /// Returns the primary key, unless rows of different members can have the same key.

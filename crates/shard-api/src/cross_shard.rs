@@ -9,8 +9,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Datum, Oid, SqlType, TableDescriptor, TxnId, TypeMod, ValueError,
-    client::{Arbiter, Key, RequestContext, Row, RowLock, StoredRow},
+    Datum, Oid, ShardError, SqlType, TableDescriptor, TxnId, TypeMod, ValueError,
+    client::{
+        Arbiter, GetRequest, Key, RequestContext, Row, RowLock, ShardClient, StoredRow,
+        WriteOutcome, WriteRequest,
+    },
     descriptor::{
         ColumnDescriptor, ForeignKeyDescriptor, IndexDescriptor, IndexMethod, IndexState, Placement,
     },
@@ -154,6 +157,42 @@ pub struct Probed {
     pub row: Option<StoredRow>,
     /// The tenants of the committed rows, whatever the transaction has done to them.
     pub committed: Vec<Tenant>,
+}
+
+/// One request of a remote check, for `ShardClient::check_all`.
+#[derive(Clone, Debug)]
+pub enum CheckStep {
+    Probe(ProbeRequest),
+    /// Reads entries of a directory.
+    Get(GetRequest),
+    /// Changes entries of a directory.
+    Write(WriteRequest),
+}
+
+impl CheckStep {
+    pub fn context(&self) -> &RequestContext {
+        match self {
+            CheckStep::Probe(it) => &it.context,
+            CheckStep::Get(it) => &it.context,
+            CheckStep::Write(it) => &it.context,
+        }
+    }
+
+    /// Sends the step as a request of its own.
+    pub async fn send(self, shard: &dyn ShardClient) -> Result<CheckAnswer, ShardError> {
+        match self {
+            CheckStep::Probe(it) => shard.probe(it).await.map(CheckAnswer::Probed),
+            CheckStep::Get(it) => shard.get(it).await.map(CheckAnswer::Rows),
+            CheckStep::Write(it) => shard.write(it).await.map(CheckAnswer::Written),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum CheckAnswer {
+    Probed(Vec<Probed>),
+    Rows(Vec<Option<StoredRow>>),
+    Written(WriteOutcome),
 }
 
 impl TableDescriptor {

@@ -80,6 +80,10 @@ macro_rules! shard_requests {
             /// Runs one step of a remote check. Returns a result for each key that it looks for.
             fn probe(request: $crate::cross_shard::ProbeRequest) -> Vec<$crate::cross_shard::Probed>;
 
+            /// Runs steps of several remote checks, which have the same transaction or none. Each
+            /// write without a transaction commits alone. Since protocol version 14.
+            fn check_all(steps: Vec<$crate::cross_shard::CheckStep>) -> Vec<$crate::cross_shard::CheckAnswer>;
+
             /// Adds notifications to the transaction, which logs them with its commit.
             fn notify(context: &RequestContext, notifications: Vec<Notification>) -> ();
 

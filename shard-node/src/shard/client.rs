@@ -16,7 +16,7 @@ use cortex_shard_api::{
     },
     columns::ColumnCopyStatus,
     copies::{Changes, ChangesRequest},
-    cross_shard::{ProbeRequest, Probed, RemoteChecks},
+    cross_shard::{CheckAnswer, CheckStep, ProbeRequest, Probed, RemoteChecks},
     delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
     expiry::{EXPIRING_TABLES_MAX, ExpiryStatus},
@@ -540,6 +540,26 @@ impl Admitted<'_> {
     pub(super) async fn probe(&self, request: ProbeRequest) -> Result<Vec<Probed>, ShardError> {
         self.check_open()?;
         crate::write::probe(self, request).await
+    }
+
+    pub(super) async fn check_all(
+        &self,
+        steps: Vec<CheckStep>,
+    ) -> Result<Vec<CheckAnswer>, ShardError> {
+        let commits = |it: &CheckStep| matches!(it, CheckStep::Write(it) if it.commit);
+        let (own, others): (Vec<_>, Vec<_>) =
+            steps.into_iter().enumerate().partition(|it| commits(&it.1));
+        let shard: &Shard = self;
+        // Concurrent commits share their log writes. A transaction waits for one lock at a time.
+        let commit = |(at, step): (usize, CheckStep)| async move { (at, step.send(shard).await) };
+        let mut answers =
+            futures::future::join_all(Vec::from_iter(own.into_iter().map(commit))).await;
+        for (at, step) in others {
+            answers.push((at, Ok(step.send(shard).await?)));
+            tokio::task::coop::consume_budget().await;
+        }
+        answers.sort_by_key(|it| it.0);
+        answers.into_iter().map(|it| it.1).collect()
     }
 
     pub(super) async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {

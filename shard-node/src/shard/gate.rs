@@ -154,7 +154,10 @@ macro_rules! access {
         Access::LeaderEffect
     };
 
-    // The requests of the statements pass the gate themselves.
+    // The requests of the statements, and the steps, pass the gate themselves.
+    (check_all $($_:ident)*) => {
+        Access::AnyReplica
+    };
     (delegate $($_:ident)*) => {
         Access::AnyReplica
     };

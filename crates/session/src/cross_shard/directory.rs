@@ -16,7 +16,7 @@ use cortex_shard_api::{
         Arbiter, GetRequest, Key, OnConflict, RequestContext, Row, RowLock, RowUpdate, StoredRow,
         WriteOp, WriteOutcome, WriteRequest,
     },
-    cross_shard::{self, Claim, Probed, entry_row},
+    cross_shard::{self, CheckAnswer, CheckStep, Claim, Probed, entry_row},
     descriptor::{Placement, SlotMap},
     ids::Slot,
     key,
@@ -26,8 +26,9 @@ use parking_lot::Mutex;
 
 use super::{
     order::Place,
-    prober::{Prober, ask_by_shard, without_outcome},
+    prober::{Prober, ask_by_shard},
     reservations::key_is_reserved,
+    together::unanswered,
 };
 use crate::write::{RETRIES_MAX, concurrent_update};
 
@@ -159,7 +160,10 @@ impl Directory {
                     table: self.entries.clone(),
                     keys: keys?,
                 };
-                Ok(prober.client(shard)?.get(request).await?)
+                match prober.step(shard, CheckStep::Get(request)).await? {
+                    CheckAnswer::Rows(rows) => Ok(rows),
+                    _ => Err(unanswered()),
+                }
             }
         };
         let rows = ask_by_shard(keys.iter().map(|key| self.shard_of(key)), get).await?;
@@ -195,9 +199,10 @@ impl Directory {
             more: false,
             deferred: Arc::default(),
         };
-        match prober.client(shard)?.write(request).await.map_err(without_outcome)? {
-            WriteOutcome::Done { rows, .. } => Ok(Some(rows)),
-            _ => Ok(None),
+        match prober.step(shard, CheckStep::Write(request)).await? {
+            CheckAnswer::Written(WriteOutcome::Done { rows, .. }) => Ok(Some(rows)),
+            CheckAnswer::Written(_) => Ok(None),
+            _ => Err(unanswered()),
         }
     }
 

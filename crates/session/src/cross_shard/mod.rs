@@ -15,6 +15,7 @@ pub(crate) mod removals;
 mod reservations;
 pub(crate) mod restore;
 pub(crate) mod sweep;
+mod together;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,9 +28,14 @@ use cortex_shard_api::{
     descriptor::ForeignKeyDescriptor,
     row::apart::{self, SkippedColumns},
 };
+use futures::FutureExt;
 
 pub(crate) use self::references::find_everywhere;
-use self::{directory::Claimed, order::Place, prober::Prober};
+use self::{
+    directory::{Claimed, Directory},
+    order::Place,
+    prober::Prober,
+};
 use crate::session::scope::Scope;
 
 /// Keys in one request of a check.
@@ -43,6 +49,9 @@ const PENDING_TOGETHER_MAX: usize = 1 << 20;
 
 /// The checks of one constraint, each with the shard that has returned it.
 type Checks<T> = BTreeMap<(Oid, usize), Vec<(ShardId, T)>>;
+
+/// A foreign key with its checks.
+type OfKey<T> = (ForeignKey, Vec<(ShardId, T)>);
 
 /// The remote checks of the running statement.
 #[derive(Debug, Default)]
@@ -92,6 +101,10 @@ impl PendingChecks {
         self.tables.get(&oid).ok_or_else(|| PgError::internal("a remote check lacks its table"))
     }
 
+    fn with_keys<T>(&self, checks: Checks<T>) -> Result<Vec<OfKey<T>>, PgError> {
+        checks.into_iter().map(|(key, own)| Ok((self.foreign_key(key)?, own))).collect()
+    }
+
     fn foreign_key(&self, (child, position): (Oid, usize)) -> Result<ForeignKey, PgError> {
         let child = self.table(child)?.clone();
         let key = child.foreign_keys.get(position);
@@ -99,6 +112,9 @@ impl PendingChecks {
         Ok(ForeignKey { parent: self.table(key.parent)?.clone(), child, position })
     }
 }
+
+/// Two places that must commit in this order.
+type Before = (Place, Place);
 
 /// A foreign key with its two tables.
 #[derive(Clone, Debug)]
@@ -127,57 +143,55 @@ impl Scope<'_> {
             return Ok(());
         };
         let pending = std::mem::take(&mut transaction.checks);
-        Box::pin(self.run_checks(pending)).await
+        self.run_checks(pending).boxed().await
     }
 
     async fn run_checks(&mut self, mut pending: PendingChecks) -> Result<(), PgError> {
-        for ((table, index), claims) in std::mem::take(&mut pending.claims) {
-            for claims in claims.chunks(KEYS_PER_REQUEST) {
-                self.claim_keys(pending.table(table)?, index, claims).await?;
+        let mut claims = Vec::new();
+        for ((table, index), own) in std::mem::take(&mut pending.claims) {
+            let (table, catalog) = (pending.table(table)?, self.gateway.catalog());
+            let directory = self.gateway.directories.get(&catalog, table, index)?;
+            if directory.is_unpublished {
+                let transaction = self.ensure_transaction();
+                table.shards().into_iter().for_each(|shard| transaction.touch(shard));
             }
+            claims.push((directory, own));
         }
-        for (key, references) in std::mem::take(&mut pending.references) {
-            self.require_parents(&pending.foreign_key(key)?, references).await?;
-        }
-        for (key, removals) in std::mem::take(&mut pending.removals) {
-            self.refuse_children(&pending.foreign_key(key)?, removals).await?;
-        }
-        Ok(())
+        self.claim_keys(&claims).await?;
+        let references = std::mem::take(&mut pending.references);
+        self.require_parents(&pending.with_keys(references)?).await?;
+        let removals = std::mem::take(&mut pending.removals);
+        self.refuse_children(&pending.with_keys(removals)?).await
     }
 
     async fn claim_keys(
         &mut self,
-        table: &Arc<TableDescriptor>,
-        position: usize,
-        claims: &[(ShardId, Claim)],
+        all: &[(Directory, Vec<(ShardId, Claim)>)],
     ) -> Result<(), PgError> {
-        let directory = self.gateway.directories.get(&self.gateway.catalog(), table, position)?;
-        if directory.is_unpublished {
-            let transaction = self.ensure_transaction();
-            table.shards().into_iter().for_each(|shard| transaction.touch(shard));
-        }
         let prober = self.prober();
-        let claimed = directory.claim(&prober, claims).await?;
-        self.rely_on(prober);
-        let index = &table.indexes[position];
-        let mut freed = match claimed {
-            Claimed::All(freed) => freed,
-            Claimed::Duplicate(_, other) => {
-                let row = apart::decode(table, &other.value, SkippedColumns::NONE)?;
-                return Err(index_violation(table, index, &row, &EvalContext::default()).into());
-            }
-        };
-        for (at, (shard, claim)) in claims.iter().enumerate() {
-            freed
-                .extend(claim.freed_by.clone().map(|tenant| (at, Place { shard: *shard, tenant })));
+        let mut checks = Vec::new();
+        for (directory, claims) in all {
+            let prober = &prober;
+            checks.push((claims.len(), async move {
+                let mut freed = Vec::new();
+                for claims in claims.chunks(KEYS_PER_REQUEST) {
+                    freed.extend(claim(prober, directory, claims).await?);
+                }
+                Ok(freed)
+            }));
         }
-        let name = if index.is_key_order() { table.primary_key_name.as_ref() } else { None };
-        let reason = || format!("unique constraint \"{}\"", name.unwrap_or(&index.name));
-        for (at, old) in freed.into_iter().filter(|_| !directory.is_unpublished) {
-            let new = Place { shard: claims[at].0, tenant: claims[at].1.tenant.clone() };
-            match table.published {
-                Some(_) => self.ensure_transaction().stream_before(old, new, reason),
-                None => self.ensure_transaction().commit_before(old, new, reason),
+        let freed = prober.together(checks).await?;
+        self.rely_on(prober);
+        for ((Directory { table, position, is_unpublished, .. }, _), freed) in all.iter().zip(freed)
+        {
+            let index = &table.indexes[*position];
+            let name = if index.is_key_order() { table.primary_key_name.as_ref() } else { None };
+            let reason = || format!("unique constraint \"{}\"", name.unwrap_or(&index.name));
+            for (old, new) in freed.into_iter().filter(|_| !is_unpublished) {
+                match table.published {
+                    Some(_) => self.ensure_transaction().stream_before(old, new, reason),
+                    None => self.ensure_transaction().commit_before(old, new, reason),
+                }
             }
         }
         Ok(())
@@ -211,4 +225,25 @@ impl Scope<'_> {
     fn rely_on(&mut self, prober: Prober) {
         self.ensure_transaction().relied_on.merge(prober.into_dependencies());
     }
+}
+
+/// Fails with 23505 if another shard has a key. Returns the places between which keys pass.
+async fn claim(
+    prober: &Prober,
+    directory: &Directory,
+    claims: &[(ShardId, Claim)],
+) -> Result<Vec<Before>, PgError> {
+    let (table, index) = (&directory.table, &directory.table.indexes[directory.position]);
+    let mut freed = match directory.claim(prober, claims).await? {
+        Claimed::All(freed) => freed,
+        Claimed::Duplicate(_, other) => {
+            let row = apart::decode(table, &other.value, SkippedColumns::NONE)?;
+            return Err(index_violation(table, index, &row, &EvalContext::default()).into());
+        }
+    };
+    for (at, (shard, claim)) in claims.iter().enumerate() {
+        freed.extend(claim.freed_by.clone().map(|tenant| (at, Place { shard: *shard, tenant })));
+    }
+    let new = |at: usize| Place { shard: claims[at].0, tenant: claims[at].1.tenant.clone() };
+    Ok(freed.into_iter().map(|(at, old)| (old, new(at))).collect())
 }

@@ -11,11 +11,12 @@ use cortex_errors::PgError;
 use cortex_shard_api::{
     ShardError, ShardId, TableDescriptor, TxnId,
     client::{Arbiter, Key, RequestContext, RowLock, ShardClient},
-    cross_shard::{Probe, ProbeRequest, Probed},
+    cross_shard::{CheckAnswer, CheckStep, Probe, ProbeRequest, Probed},
 };
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 
+use super::together::{Round, unanswered};
 use crate::{
     delegation::elsewhere,
     session::shared::Gateway,
@@ -38,6 +39,8 @@ pub(crate) struct Prober {
     /// Replaces the clients of the leaders.
     replicas: Option<Shards>,
     asked: Mutex<Dependencies>,
+    /// Set while checks run together.
+    pub(super) round: Mutex<Option<Round>>,
 }
 
 impl Prober {
@@ -58,6 +61,7 @@ impl Prober {
             deadlocks: None,
             replicas: None,
             asked: Mutex::default(),
+            round: Mutex::default(),
         }
     }
 
@@ -142,10 +146,22 @@ impl Prober {
             table: table.clone(),
             probe,
         };
-        self.client(shard)?.probe(request).await.map_err(without_outcome)
+        match self.step(shard, CheckStep::Probe(request)).await? {
+            CheckAnswer::Probed(probed) => Ok(probed),
+            _ => Err(unanswered()),
+        }
     }
 
     async fn unless_deadlocked<T>(
+        &self,
+        answer: impl Future<Output = Result<T, PgError>>,
+    ) -> Result<T, PgError> {
+        // A round has one search for all its checks.
+        let is_in_round = self.round.lock().is_some();
+        if is_in_round { answer.await } else { self.search_deadlocks_during(answer).await }
+    }
+
+    pub(super) async fn search_deadlocks_during<T>(
         &self,
         answer: impl Future<Output = Result<T, PgError>>,
     ) -> Result<T, PgError> {

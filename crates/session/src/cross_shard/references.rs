@@ -17,7 +17,7 @@ use cortex_shard_api::{
     key,
 };
 
-use super::{ForeignKey, KEYS_PER_REQUEST, order::Place, prober::Prober};
+use super::{Before, ForeignKey, KEYS_PER_REQUEST, OfKey, order::Place, prober::Prober};
 use crate::{
     session::{scope::Scope, shared::Gateway},
     write::{RETRIES_MAX, concurrent_update},
@@ -85,82 +85,90 @@ impl Scope<'_> {
     /// Fails with 23503 unless each referenced row exists.
     pub(super) async fn require_parents(
         &mut self,
-        key: &ForeignKey,
-        references: Vec<(ShardId, Reference)>,
+        all: &[OfKey<Reference>],
     ) -> Result<(), PgError> {
-        let prober = self.prober();
-        for references in references.chunks(KEYS_PER_REQUEST) {
-            self.require_all(&prober, key, references.iter().collect()).await?;
+        let (gateway, prober) = (self.gateway.clone(), self.prober());
+        // The lock of an undone statement may be that of a check that never passed.
+        let trusts_locks = !self.ensure_transaction().has_undone;
+        let mut checks = Vec::new();
+        for (key, references) in all {
+            let through = (&*gateway, &prober);
+            checks.push((references.len(), async move {
+                let mut orders = Vec::new();
+                for part in references.chunks(KEYS_PER_REQUEST) {
+                    let pending = Vec::from_iter(part);
+                    orders.extend(require_all(through, key, pending, trusts_locks).await?);
+                }
+                Ok(orders)
+            }));
+        }
+        for ((key, _), orders) in all.iter().zip(prober.together(checks).await?) {
+            orders.into_iter().for_each(|(first, then)| self.order_for(key, first, then));
         }
         self.rely_on(prober);
         Ok(())
     }
+}
 
-    async fn require_all(
-        &mut self,
-        prober: &Prober,
-        key: &ForeignKey,
-        mut pending: Vec<&(ShardId, Reference)>,
-    ) -> Result<(), PgError> {
-        let (gateway, parent) = (self.gateway.clone(), (&key.parent, key.referenced()?));
-        // The lock of an undone statement may be that of a check that never passed.
-        let trusts_locks = !self.ensure_transaction().has_undone;
-        for _ in 0..RETRIES_MAX {
-            let wanted = pending.iter().map(|(_, it)| wanted_by(key, it));
-            let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
-            let find = |wanted, waits| {
-                find_everywhere((&gateway, prober), parent, wanted, (RowLock::KeyShare, waits))
-            };
-            let mut blocked = Vec::new();
-            for (at, answers) in find(&wanted, false).await?.into_iter().enumerate() {
-                let (shard, reference) = pending[at];
-                // A deleter waits for the transaction's earlier reference to the same row.
-                let is_safe = |it: &Probed| !it.is_locked || reference.was_locked && trusts_locks;
-                let found = answers.iter().find(|(_, it)| it.tenant.is_some() && is_safe(it));
-                match found {
-                    Some((parent_shard, found)) => {
-                        self.order_after_parent(key, (*parent_shard, found), (*shard, reference));
-                    }
-                    None if answers.iter().any(|(_, it)| it.is_locked) => blocked.push(at),
-                    None => return Err(key.missing_parent(reference)),
-                }
-            }
-            if blocked.is_empty() {
-                return Ok(());
-            }
-            // The holder of the row's lock may be a deleter that waits for the new locks.
-            let mut locks: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
-            for at in blocked.iter().filter(|at| !pending[**at].1.was_locked) {
-                let lock = cross_shard::lock_key(&key.parent, parent.1, &wanted[*at].1);
-                locks.entry(pending[*at].0).or_default().push(lock);
-            }
-            let each = |probe: fn(Vec<Key>) -> Probe| {
-                Vec::from_iter(locks.iter().map(|(shard, keys)| (*shard, probe(keys.clone()))))
-            };
-            let awaited = Vec::from_iter(blocked.iter().map(|at| wanted[*at].clone()));
-            prober.probe(&key.child, each(Probe::Unlock)).await?;
-            find(&awaited, true).await?;
-            prober.probe(&key.child, each(Probe::Lock)).await?;
-            pending = blocked.into_iter().map(|at| pending[at]).collect();
-        }
-        Err(concurrent_update())
-    }
-
-    /// A referenced row that the transaction has inserted must commit before its references.
-    fn order_after_parent(
-        &mut self,
-        key: &ForeignKey,
-        (parent_shard, found): (ShardId, &Probed),
-        (shard, reference): (ShardId, &Reference),
-    ) {
-        let Some(tenant) = found.tenant.as_ref().filter(|it| !found.committed.contains(it)) else {
-            return;
+async fn require_all(
+    (gateway, prober): (&Gateway, &Prober),
+    key: &ForeignKey,
+    mut pending: Vec<&(ShardId, Reference)>,
+    trusts_locks: bool,
+) -> Result<Vec<Before>, PgError> {
+    let (parent, mut orders) = ((&key.parent, key.referenced()?), Vec::new());
+    for _ in 0..RETRIES_MAX {
+        let wanted = pending.iter().map(|(_, it)| wanted_by(key, it));
+        let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
+        let find = |wanted, waits| {
+            find_everywhere((gateway, prober), parent, wanted, (RowLock::KeyShare, waits))
         };
-        for child in &reference.tenants {
-            let parent = Place { shard: parent_shard, tenant: tenant.clone() };
-            self.order_for(key, parent, Place { shard, tenant: child.clone() });
+        let mut blocked = Vec::new();
+        for (at, answers) in find(&wanted, false).await?.into_iter().enumerate() {
+            let (shard, reference) = pending[at];
+            // A deleter waits for the transaction's earlier reference to the same row.
+            let is_safe = |it: &Probed| !it.is_locked || reference.was_locked && trusts_locks;
+            let found = answers.iter().find(|(_, it)| it.tenant.is_some() && is_safe(it));
+            match found {
+                Some((parent_shard, found)) => {
+                    orders.extend(parent_first((*parent_shard, found), (*shard, reference)));
+                }
+                None if answers.iter().any(|(_, it)| it.is_locked) => blocked.push(at),
+                None => return Err(key.missing_parent(reference)),
+            }
         }
+        if blocked.is_empty() {
+            return Ok(orders);
+        }
+        // The holder of the row's lock may be a deleter that waits for the new locks.
+        let mut locks: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
+        for at in blocked.iter().filter(|at| !pending[**at].1.was_locked) {
+            let lock = cross_shard::lock_key(&key.parent, parent.1, &wanted[*at].1);
+            locks.entry(pending[*at].0).or_default().push(lock);
+        }
+        let each = |probe: fn(Vec<Key>) -> Probe| {
+            Vec::from_iter(locks.iter().map(|(shard, keys)| (*shard, probe(keys.clone()))))
+        };
+        let awaited = Vec::from_iter(blocked.iter().map(|at| wanted[*at].clone()));
+        prober.probe(&key.child, each(Probe::Unlock)).await?;
+        find(&awaited, true).await?;
+        prober.probe(&key.child, each(Probe::Lock)).await?;
+        pending = blocked.into_iter().map(|at| pending[at]).collect();
     }
+    Err(concurrent_update())
+}
+
+/// A referenced row that the transaction has inserted must commit before its references.
+fn parent_first(
+    (parent_shard, found): (ShardId, &Probed),
+    (shard, reference): (ShardId, &Reference),
+) -> Vec<Before> {
+    let Some(tenant) = found.tenant.as_ref().filter(|it| !found.committed.contains(it)) else {
+        return Vec::new();
+    };
+    let parent = Place { shard: parent_shard, tenant: tenant.clone() };
+    let children = reference.tenants.iter().map(|it| Place { shard, tenant: it.clone() });
+    children.map(|child| (parent.clone(), child)).collect()
 }
 
 fn wanted_by(key: &ForeignKey, reference: &Reference) -> Result<Wanted, PgError> {

@@ -3,6 +3,8 @@
 //! The transaction holds the locks of the removed rows, so no new reference passes its check. The
 //! probes wait for the references that have passed already.
 
+use std::collections::BTreeSet;
+
 use cortex_errors::PgError;
 use cortex_functions::{
     row_checks::{convert_key, still_referenced},
@@ -16,7 +18,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    ForeignKey,
+    ForeignKey, OfKey,
     order::Place,
     prober::{Prober, check_length},
     references::find_everywhere,
@@ -35,39 +37,75 @@ pub(crate) struct Children {
     committed: Vec<Place>,
 }
 
+/// A foreign key, and values of its referenced columns.
+pub(crate) type Removed<'a> = (&'a ForeignKey, Vec<&'a [Datum]>);
+
+async fn children_of(
+    prober: &Prober,
+    (key, removed): &Removed<'_>,
+) -> Result<Vec<Children>, PgError> {
+    let (from, to) = (&key.key().parent_columns[..], &key.key().columns[..]);
+    let (index, eval, shards) =
+        (key.referenced()?, EvalContext::default(), key.child.written_shards());
+    let (mut positions, mut keys) = (Vec::new(), Vec::new());
+    for (at, values) in removed.iter().enumerate() {
+        let converted = convert_key(values, (&key.parent, from), (&key.child, to), &eval);
+        if let Some(((_, unique), values)) = key.wanted(values)?.zip(converted) {
+            positions.push(at);
+            keys.push((cross_shard::lock_key(&key.parent, index, &unique), values));
+        }
+    }
+    let mut found = Vec::from_iter(removed.iter().map(|_| Children::default()));
+    for (positions, keys) in positions.chunks(KEYS_PER_SCAN).zip(keys.chunks(KEYS_PER_SCAN)) {
+        let probe = Probe::Children { foreign_key: key.position, keys: keys.to_vec() };
+        let probes = Vec::from_iter(shards.iter().map(|shard| (*shard, probe.clone())));
+        for (shard, answers) in shards.iter().zip(prober.probe(&key.child, probes).await?) {
+            check_length(&answers, positions.len())?;
+            for (at, Probed { tenant, committed, .. }) in positions.iter().zip(answers) {
+                found[*at].exist |= tenant.is_some();
+                let places = committed.into_iter().map(|tenant| Place { shard: *shard, tenant });
+                found[*at].committed.extend(places);
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns for each row whether another transaction is writing a child of it.
+async fn have_writers(
+    prober: &Prober,
+    key: &ForeignKey,
+    rows: &[Row],
+    waits: bool,
+) -> Result<Vec<bool>, PgError> {
+    let (shards, index) = (key.child.written_shards(), key.referenced()?);
+    let (mut positions, mut keys) = (Vec::new(), Vec::new());
+    for (at, row) in rows.iter().enumerate() {
+        if let Some(unique) = cross_shard::unique_key(&key.parent, index, (row, &[]))? {
+            positions.push(at);
+            keys.push(cross_shard::lock_key(&key.parent, index, &unique));
+        }
+    }
+    let probes =
+        Vec::from_iter(shards.iter().map(|it| (*it, Probe::Pass { keys: keys.clone(), waits })));
+    let mut are_busy = vec![false; rows.len()];
+    for answers in prober.probe(&key.child, probes).await? {
+        check_length(&answers, positions.len())?;
+        positions.iter().zip(answers).for_each(|(at, it)| are_busy[*at] |= it.is_locked);
+    }
+    Ok(are_busy)
+}
+
 impl Scope<'_> {
-    /// Returns the children of each key, given as values of the referenced columns.
+    /// Returns for each foreign key the children of each of its values.
     pub(crate) async fn find_children(
         &mut self,
-        key: &ForeignKey,
-        removed: &[&[Datum]],
-    ) -> Result<Vec<Children>, PgError> {
-        let (prober, shards) = (self.prober(), key.child.written_shards());
-        self.mark_copies(&prober, key, &shards).await?;
-        let (from, to) = (&key.key().parent_columns[..], &key.key().columns[..]);
-        let (index, eval) = (key.referenced()?, EvalContext::default());
-        let (mut positions, mut keys) = (Vec::new(), Vec::new());
-        for (at, values) in removed.iter().enumerate() {
-            let converted = convert_key(values, (&key.parent, from), (&key.child, to), &eval);
-            if let Some(((_, unique), values)) = key.wanted(values)?.zip(converted) {
-                positions.push(at);
-                keys.push((cross_shard::lock_key(&key.parent, index, &unique), values));
-            }
-        }
-        let mut found = Vec::from_iter(removed.iter().map(|_| Children::default()));
-        for (positions, keys) in positions.chunks(KEYS_PER_SCAN).zip(keys.chunks(KEYS_PER_SCAN)) {
-            let probe = Probe::Children { foreign_key: key.position, keys: keys.to_vec() };
-            let probes = Vec::from_iter(shards.iter().map(|shard| (*shard, probe.clone())));
-            for (shard, answers) in shards.iter().zip(prober.probe(&key.child, probes).await?) {
-                check_length(&answers, positions.len())?;
-                for (at, Probed { tenant, committed, .. }) in positions.iter().zip(answers) {
-                    found[*at].exist |= tenant.is_some();
-                    let places =
-                        committed.into_iter().map(|tenant| Place { shard: *shard, tenant });
-                    found[*at].committed.extend(places);
-                }
-            }
-        }
+        all: &[Removed<'_>],
+    ) -> Result<Vec<Vec<Children>>, PgError> {
+        let prober = self.prober();
+        self.mark_all_copies(&prober, all.iter().map(|it| it.0).collect()).await?;
+        let checks = Vec::from_iter(all.iter().map(|it| (it.1.len(), children_of(&prober, it))));
+        let found = prober.together(checks).await?;
         self.rely_on(prober);
         Ok(found)
     }
@@ -76,29 +114,29 @@ impl Scope<'_> {
     /// shard. Without `waits`, returns for each row whether there is such a transaction.
     pub(crate) async fn await_children(
         &mut self,
-        key: &ForeignKey,
-        rows: &[Row],
+        all: &[(&ForeignKey, &[Row])],
         waits: bool,
-    ) -> Result<Vec<bool>, PgError> {
-        let (prober, shards, index) =
-            (self.prober(), key.child.written_shards(), key.referenced()?);
-        self.mark_copies(&prober, key, &shards).await?;
-        let (mut positions, mut keys) = (Vec::new(), Vec::new());
-        for (at, row) in rows.iter().enumerate() {
-            if let Some(unique) = cross_shard::unique_key(&key.parent, index, (row, &[]))? {
-                positions.push(at);
-                keys.push(cross_shard::lock_key(&key.parent, index, &unique));
+    ) -> Result<Vec<Vec<bool>>, PgError> {
+        let prober = self.prober();
+        self.mark_all_copies(&prober, all.iter().map(|it| it.0).collect()).await?;
+        let checks =
+            all.iter().map(|(key, rows)| (rows.len(), have_writers(&prober, key, rows, waits)));
+        prober.together(Vec::from_iter(checks)).await
+    }
+
+    async fn mark_all_copies(
+        &mut self,
+        prober: &Prober,
+        keys: Vec<&ForeignKey>,
+    ) -> Result<(), PgError> {
+        let mut marked = BTreeSet::new();
+        for key in keys.into_iter().filter(|it| it.parent.primary_copy().is_some()) {
+            let shards = key.child.written_shards();
+            if marked.insert((key.parent.oid, shards.clone())) {
+                self.mark_copies(prober, key, &shards).await?;
             }
         }
-        let probes = Vec::from_iter(
-            shards.iter().map(|it| (*it, Probe::Pass { keys: keys.clone(), waits })),
-        );
-        let mut are_busy = vec![false; rows.len()];
-        for answers in prober.probe(&key.child, probes).await? {
-            check_length(&answers, positions.len())?;
-            positions.iter().zip(answers).for_each(|(at, it)| are_busy[*at] |= it.is_locked);
-        }
-        Ok(are_busy)
+        Ok(())
     }
 
     /// Stops these shards from confirming references by their copies of a reference table.
@@ -121,26 +159,25 @@ impl Scope<'_> {
     }
 
     /// Fails with 23503 if a removed key still has children.
-    pub(super) async fn refuse_children(
-        &mut self,
-        key: &ForeignKey,
-        removals: Vec<(ShardId, Removal)>,
-    ) -> Result<(), PgError> {
-        let removed = Vec::from_iter(removals.iter().map(|(_, it)| &it.values[..]));
-        let children = self.find_children(key, &removed).await?;
-        let mut referenced = Vec::new();
-        for ((shard, removal), children) in removals.iter().zip(children) {
-            let old = Place { shard: *shard, tenant: removal.tenant.clone() };
-            if children.exist {
-                referenced.push((removal, old));
-                continue;
+    pub(super) async fn refuse_children(&mut self, all: &[OfKey<Removal>]) -> Result<(), PgError> {
+        let removed = Vec::from_iter(all.iter().map(|(key, removals)| {
+            (key, Vec::from_iter(removals.iter().map(|(_, it)| &it.values[..])))
+        }));
+        for ((key, removals), children) in all.iter().zip(self.find_children(&removed).await?) {
+            let mut referenced = Vec::new();
+            for ((shard, removal), children) in removals.iter().zip(children) {
+                let old = Place { shard: *shard, tenant: removal.tenant.clone() };
+                if children.exist {
+                    referenced.push((removal, old));
+                    continue;
+                }
+                for child in children.committed {
+                    self.order_for(key, child, old.clone());
+                }
             }
-            for child in children.committed {
-                self.order_for(key, child, old.clone());
+            for referenced in referenced.chunks(super::KEYS_PER_REQUEST) {
+                self.require_successors(key, referenced).await?;
             }
-        }
-        for referenced in referenced.chunks(super::KEYS_PER_REQUEST) {
-            self.require_successors(key, referenced).await?;
         }
         Ok(())
     }

@@ -6,17 +6,14 @@ use std::{
 };
 
 use cortex_errors::{PgError, SqlState};
-use cortex_planner::{
-    catalog::Table,
-    query::{LockStrength, LockWait},
-};
+use cortex_planner::query::{LockStrength, LockWait};
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, TableDescriptor,
+    LogIndex, Oid, ShardError, ShardId, TableDescriptor,
     client::{Key, LockRowsRequest, LockedRow, RequestContext, WaitPolicy},
     cross_shard, key,
     row::apart::{self, SkippedColumns},
 };
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 
 use crate::{
     cross_shard::ForeignKey,
@@ -34,6 +31,7 @@ pub(crate) type Target = (usize, Key, LogIndex);
 pub(crate) type Targets<'t> = Vec<(&'t Arc<TableDescriptor>, Vec<Target>)>;
 
 /// The rows of one table in a request.
+#[derive(Clone)]
 pub(crate) struct TableLocks<'t> {
     pub table: &'t Arc<TableDescriptor>,
     /// The columns that the shard need not return.
@@ -44,11 +42,6 @@ pub(crate) struct TableLocks<'t> {
 
 /// A shard, the tables of its request, and the positions of their rows.
 pub(crate) type ShardLocks<'t> = (ShardId, Vec<TableLocks<'t>>, Vec<usize>);
-
-/// Returns the position in the family of the table that stores a row, and that table.
-pub(crate) fn storing<'t>(table: &'t Table, key: &[u8]) -> (usize, &'t Arc<TableDescriptor>) {
-    (table.family.as_ref().map_or(0, |it| it.member_of_key(key)), table.storing(key))
-}
 
 /// Groups rows by the member of a family that stores them. The members have the order in which writes
 /// lock them, which avoids deadlocks.
@@ -87,21 +80,53 @@ pub(crate) fn by_shard(targets: Targets<'_>, strength: LockStrength) -> Vec<Shar
 /// The later shards are missing after a changed row.
 pub(crate) async fn lock_rows(
     session: &mut Session,
-    shards: Vec<ShardLocks<'_>>,
+    mut shards: Vec<ShardLocks<'_>>,
     wait: LockWait,
 ) -> Result<Vec<(usize, LockedRow)>, PgError> {
     let mut keys = BTreeMap::new();
-    let (mut locked, mut requests, mut positions) = (Vec::new(), Vec::new(), Vec::new());
-    for (shard, mut tables, own_positions) in shards {
-        for locks in tables.iter_mut().filter(|it| it.strength == LockStrength::Update) {
-            let keys =
-                keys.entry(locks.table.oid).or_insert_with(|| crossing_keys(session, locks.table));
-            let columns =
-                keys.iter().flat_map(|it| &it.child.foreign_keys[it.position].parent_columns);
-            locks.skipped = SkippedColumns::ALL.except(columns.copied());
+    let tables = shards.iter_mut().flat_map(|it| &mut it.1);
+    for locks in tables.filter(|it| it.strength == LockStrength::Update) {
+        let keys =
+            keys.entry(locks.table.oid).or_insert_with(|| crossing_keys(session, locks.table));
+        let columns = keys.iter().flat_map(|it| &it.child.foreign_keys[it.position].parent_columns);
+        locks.skipped = SkippedColumns::ALL.except(columns.copied());
+    }
+    keys.retain(|_, it| !it.is_empty());
+    let (positions, mut locked) = if keys.is_empty() || wait != LockWait::SkipLocked {
+        lock_on_shards(session, shards, wait, None).await?
+    } else {
+        lock_unless_referenced(session, shards, &keys).boxed().await?
+    };
+    if !keys.is_empty() && wait != LockWait::SkipLocked {
+        let busy = find_busy_parents(session, &keys, &locked, wait).boxed().await?;
+        if let Some(parent) = busy.into_values().next() {
+            return Err(not_at_once(parent));
         }
+    }
+    if let Some(command) = &session.command.running {
+        command.check_locked(&mut locked, wait)?;
+    }
+    Ok(positions.into_iter().zip(locked).collect())
+}
+
+/// The positions of rows, and the outcomes of their locks.
+type Outcomes = (Vec<usize>, Vec<LockedRow>);
+
+/// The foreign keys that `crossing_keys` returns for each table.
+type CrossingKeys = BTreeMap<Oid, Vec<ForeignKey>>;
+
+/// `mark` replaces the mark of the running command.
+async fn lock_on_shards(
+    session: &mut Session,
+    shards: Vec<ShardLocks<'_>>,
+    wait: LockWait,
+    mark: Option<u32>,
+) -> Result<Outcomes, PgError> {
+    let (mut locked, mut requests, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+    for (shard, tables, own_positions) in shards {
         positions.extend(own_positions);
-        let request = lock_requests(session, shard, tables, wait).await?;
+        let mut request = lock_requests(session, shard, tables, wait).await?;
+        request.iter_mut().for_each(|it| it.context.mark = mark.unwrap_or(it.context.mark));
         if wait != LockWait::Wait {
             requests.push((shard, request));
             continue;
@@ -116,13 +141,40 @@ pub(crate) async fn lock_rows(
     for outcomes in join_all(Vec::from_iter(requests.into_iter().map(send))).await {
         locked.extend(outcomes?);
     }
-    for key in keys.values().flatten() {
-        Box::pin(exclude_children(session, key, &mut locked, wait)).await?;
+    Ok((positions, locked))
+}
+
+/// Runs SKIP LOCKED on parents of children on other shards. The writers of these children are found
+/// only after the locks are taken. If there are any, the other rows are locked again without theirs.
+async fn lock_unless_referenced(
+    session: &mut Session,
+    mut shards: Vec<ShardLocks<'_>>,
+    keys: &CrossingKeys,
+) -> Result<Outcomes, PgError> {
+    let (wait, mut skipped) = (LockWait::SkipLocked, BTreeSet::new());
+    loop {
+        // An undo releases only the locks with a later mark.
+        let transaction = session.ensure_transaction();
+        let (start, mark) = (transaction.next_mark(), transaction.next_mark());
+        let (mut positions, mut locked) =
+            lock_on_shards(session, shards.clone(), wait, Some(mark)).await?;
+        let busy = find_busy_parents(session, keys, &locked, wait).await?;
+        if busy.is_empty() {
+            locked.extend(skipped.iter().map(|_| LockedRow::Skipped));
+            positions.extend(skipped);
+            return Ok((positions, locked));
+        }
+        let clients = session.gateway.shards.clone();
+        session.ensure_transaction().undo_on_shards(start, &clients).await?;
+        skipped.extend(busy.into_keys().map(|at| positions[at]));
+        for (_, tables, positions) in &mut shards {
+            let mut is_kept = positions.iter().map(|it| !skipped.contains(it));
+            tables.iter_mut().for_each(|it| it.rows.retain(|_| is_kept.next() == Some(true)));
+            tables.retain(|it| !it.rows.is_empty());
+            positions.retain(|it| !skipped.contains(it));
+        }
+        shards.retain(|it| !it.1.is_empty());
     }
-    if let Some(command) = &session.command.running {
-        command.check_locked(&mut locked, wait)?;
-    }
-    Ok(positions.into_iter().zip(locked).collect())
 }
 
 /// Returns which of the locked rows no statement has written that began at `mark` or later.
@@ -169,33 +221,37 @@ fn crossing_keys(session: &Session, parent: &Arc<TableDescriptor>) -> Vec<Foreig
     keys
 }
 
-/// Treats the writers of children on other shards as holders of the parents' locks.
-async fn exclude_children(
+/// Treats the writers of children on other shards as holders of the parents' locks. Unless it waits
+/// for them, returns the positions in `locked` of these parents, each with its table.
+async fn find_busy_parents<'k>(
     session: &mut Session,
-    key: &ForeignKey,
-    locked: &mut [LockedRow],
+    keys: &'k CrossingKeys,
+    locked: &[LockedRow],
     wait: LockWait,
-) -> Result<(), PgError> {
-    let (mut places, mut rows) = (Vec::new(), Vec::new());
-    for place in locked {
-        if let LockedRow::Same(stored) = place
-            && stored.key.starts_with(&key::storage_prefix(key.parent.storage))
+) -> Result<BTreeMap<usize, &'k TableDescriptor>, PgError> {
+    let mut parents = BTreeMap::new();
+    for keys in keys.values() {
+        let prefix = key::storage_prefix(keys[0].parent.storage).to_vec();
+        parents.insert(prefix, (keys, Vec::new(), Vec::new()));
+    }
+    for (place, outcome) in locked.iter().enumerate() {
+        if let LockedRow::Same(stored) = outcome
+            && let Some((keys, places, rows)) = parents.get_mut(&stored.key[..key::STORAGE_LEN])
         {
-            rows.push(apart::decode(&key.parent, &stored.value, SkippedColumns::NONE)?);
+            rows.push(apart::decode(&keys[0].parent, &stored.value, SkippedColumns::NONE)?);
             places.push(place);
         }
     }
-    if rows.is_empty() {
-        return Ok(());
+    let (mut checks, mut owners) = (Vec::new(), Vec::new());
+    for (keys, places, rows) in parents.values().filter(|it| !it.1.is_empty()) {
+        checks.extend(keys.iter().map(|key| (key, &rows[..])));
+        owners.extend(keys.iter().map(|key| (&*key.parent, places)));
     }
-    let are_busy = session.scope().await_children(key, &rows, wait == LockWait::Wait).await?;
-    for (place, _) in places.into_iter().zip(are_busy).filter(|it| it.1) {
-        if wait == LockWait::Nowait {
-            return Err(not_at_once(&key.parent));
-        }
-        *place = LockedRow::Skipped;
-    }
-    Ok(())
+    let answers = session.scope().await_children(&checks, wait == LockWait::Wait).await?;
+    let busy = owners.into_iter().zip(answers).flat_map(|((parent, places), are_busy)| {
+        places.iter().zip(are_busy).filter(|it| it.1).map(move |(place, _)| (*place, parent))
+    });
+    Ok(busy.collect())
 }
 
 /// Like `request_table_locks`, for one table.

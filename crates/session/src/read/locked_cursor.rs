@@ -19,7 +19,7 @@ use futures::{TryStreamExt, future::BoxFuture, stream};
 
 use super::{
     cursor::keep_locked_keys,
-    lock_requests::{Targets, by_table, storing, unwritten_since},
+    lock_requests::{Targets, by_table, unwritten_since},
     locking::{count_in, count_query, counted, row_keys, targets},
     subquery_cursors::open_over_cursors,
     suspended::{SuspendedQuery, plans_of},
@@ -284,7 +284,7 @@ impl LockedCursor {
         rows: RecordBatch,
     ) -> Result<RecordBatch, PgError> {
         let mut mask = vec![true; rows.num_rows()];
-        let stored = by_table(|key| storing(&locking.table, key), targets(locking, &rows)?);
+        let stored = by_table(|key| locking.table.storing_member(key), targets(locking, &rows)?);
         self.mask_written(session, stored, &mut mask).await?;
         filter_record_batch(&rows, &BooleanArray::from(mask))
             .map_err(|error| query_error(error.into()))

@@ -34,7 +34,7 @@ use datafusion::{
 use futures::{future::BoxFuture, stream};
 
 use super::{
-    lock_requests::{Target, by_shard, by_table, lock_rows, storing},
+    lock_requests::{Target, by_shard, by_table, lock_rows},
     query::{Batches, collect, physical_plan, query_run},
     recorded_locks::lock_recorded,
 };
@@ -407,7 +407,7 @@ pub(super) async fn lock_targets(
     rechecks: bool,
 ) -> Result<Option<Vec<bool>>, PgError> {
     let mut mask = vec![true; n_rows];
-    let tables = by_table(|key| storing(&locking.table, key), targets);
+    let tables = by_table(|key| locking.table.storing_member(key), targets);
     let shards = by_shard(tables, locking.strength);
     for (position, outcome) in lock_rows(session, shards, locking.wait).await? {
         match outcome {

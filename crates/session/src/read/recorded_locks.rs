@@ -11,7 +11,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    lock_requests::{by_shard, by_table, request_table_locks, storing},
+    lock_requests::{by_shard, by_table, request_table_locks},
     locking::{lock_targets, targets},
 };
 use crate::session::Session;
@@ -70,7 +70,7 @@ async fn held(
     for keys in Vec::from_iter(keys).chunks(PROBES_MAX) {
         let probes =
             keys.iter().enumerate().map(|it| (it.0, it.1.clone(), LockRowsRequest::UNSEEN));
-        let stored = by_table(|key| storing(&locking.table, key), probes.collect());
+        let stored = by_table(|key| locking.table.storing_member(key), probes.collect());
         for (shard, tables, positions) in by_shard(stored, locking.strength) {
             let outcomes = request_table_locks(session, shard, tables, locking.wait).await?;
             let busy = outcomes.into_iter().zip(positions);

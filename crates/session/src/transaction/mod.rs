@@ -392,6 +392,13 @@ impl Transaction {
         self.writes.entry(shard).and_modify(|count| *count = count.saturating_sub(1));
     }
 
+    /// Forgets the writes since `write_counts`, which must have been undone.
+    pub fn restore_write_counts(&mut self, counts: &BTreeMap<ShardId, u64>) {
+        for (shard, count) in &mut self.writes {
+            *count = counts.get(shard).copied().unwrap_or(0);
+        }
+    }
+
     /// Returns true if the commit on a shard stores rows or notifications.
     fn has_writes_on(&self, shard: ShardId) -> bool {
         self.writes.get(&shard).is_some_and(|count| *count > 0) || self.carrier == Some(shard)
@@ -566,6 +573,11 @@ impl Transaction {
     /// Undoes everything with this mark or a later one, on every shard.
     pub async fn undo(&mut self, mark: u32, shards: &Shards) -> Result<(), PgError> {
         self.undo_checks(mark);
+        self.undo_on_shards(mark, shards).await
+    }
+
+    /// Like `undo`, if the transaction has only taken row locks since the mark.
+    pub async fn undo_on_shards(&self, mark: u32, shards: &Shards) -> Result<(), PgError> {
         let undone = self.clients(shards)?;
         let undone = undone.iter().map(|client| client.rollback_to(self.id, mark));
         for result in join_all(undone).await {

@@ -13,6 +13,7 @@ use cortex_shard_api::{
     descriptor::{ForeignKeyDescriptor, ReferentialAction},
 };
 use cortex_sql_parser::in_quotes;
+use futures::FutureExt;
 
 use crate::{
     cross_shard::ForeignKey,
@@ -168,35 +169,42 @@ impl Cascade {
     }
 
     /// Waits for the transactions that are adding children on other shards, and finds the keys
-    /// without children. One request to each shard serves all queued actions of the foreign key.
-    async fn probe(&mut self, session: &mut Session, key: ForeignKey) -> Result<(), PgError> {
-        let is_same =
-            |it: &ForeignKey| (it.child.oid, it.position) == (key.child.oid, key.position);
+    /// without children. One request to each shard serves all queued actions of the foreign keys.
+    async fn probe(&mut self, session: &mut Session) -> Result<(), PgError> {
+        let mut keys = BTreeMap::new();
+        for key in std::mem::take(&mut self.unprobed) {
+            keys.insert((key.child.oid, key.position), (key, vec![0]));
+        }
         let mut queue = std::mem::take(&mut session.routines.level()?.queue);
         let mut actions = vec![self];
         for queued in &mut queue {
-            if let Queued::Cascade(it) = queued
-                && it.unprobed.pop_if(|it| is_same(it)).is_some()
-            {
-                actions.push(it);
+            if let Queued::Cascade(action) = queued {
+                action.unprobed.retain(|key| {
+                    let same = keys.get_mut(&(key.child.oid, key.position));
+                    same.map(|(_, places)| places.push(actions.len())).is_none()
+                });
+                actions.push(action);
             }
         }
-        let n_columns = key.child.foreign_keys[key.position].columns.len();
-        let values = |it: &&mut Cascade| {
-            Vec::from_iter(it.statement.parameters[..n_columns].iter().map(|it| it.1.clone()))
-        };
-        let removed = Vec::from_iter(actions.iter().map(values));
-        let removed = Vec::from_iter(removed.iter().map(Vec::as_slice));
-        let found = session.scope().find_children(&key, &removed).await?;
-        actions.into_iter().zip(found).for_each(|(it, found)| it.is_needed |= found.exist);
+        let values = Vec::from_iter(actions.iter().map(|action| {
+            Vec::from_iter(action.statement.parameters.iter().map(|it| it.1.clone()))
+        }));
+        let removed = Vec::from_iter(keys.values().map(|(key, places)| {
+            let n_columns = key.child.foreign_keys[key.position].columns.len();
+            (key, Vec::from_iter(places.iter().map(|at| &values[*at][..n_columns])))
+        }));
+        let found = session.scope().find_children(&removed).await?;
+        for ((_, places), found) in keys.values().zip(found) {
+            places.iter().zip(found).for_each(|(at, it)| actions[*at].is_needed |= it.exist);
+        }
         session.routines.level()?.queue = queue;
         Ok(())
     }
 
     pub async fn run(mut self, session: &mut Session) -> Result<(), PgError> {
         if session.gateway.supports(cross_shard::SINCE) {
-            while let Some(key) = self.unprobed.pop() {
-                Box::pin(self.probe(session, key)).await?;
+            if !self.unprobed.is_empty() {
+                self.probe(session).boxed().await?;
             }
             if !self.is_needed {
                 return Ok(());

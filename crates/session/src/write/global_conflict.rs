@@ -11,9 +11,14 @@ use cortex_shard_api::{
     cross_shard, key,
     row::apart::SkippedColumns,
 };
+use futures::FutureExt;
 
 use super::{RETRIES_MAX, concurrent_update, row_writer::RowWriter, undo_from};
-use crate::{cross_shard::find_everywhere, read::lock_requests::request_locks, session::Session};
+use crate::{
+    cross_shard::{find_everywhere, prober::Prober},
+    read::lock_requests::request_locks,
+    session::{Session, shared::Gateway},
+};
 
 /// The outcome for a proposed row.
 #[derive(Clone)]
@@ -36,29 +41,38 @@ pub(super) fn global_arbiters(table: &TableDescriptor, on_conflict: &OnConflict)
     }
 }
 
+/// New rows of one stored table.
+#[derive(Clone, Copy)]
+pub(super) struct Proposal<'a> {
+    pub writer: &'a RowWriter,
+    pub rows: &'a [Row],
+    pub arbiters: &'a [Arbiter],
+}
+
 impl RowWriter {
-    /// Inserts the rows that have a free key in all `arbiters`.
+    /// Inserts the rows that have a free key in all their arbiters. The tables must differ.
     pub(super) async fn insert_new(
         &self,
         session: &mut Session,
-        rows: &[Row],
-        arbiters: &[Arbiter],
+        all: &[Proposal<'_>],
     ) -> Result<Vec<Proposed>, PgError> {
-        if rows.len() > 1
-            && let Some(placed) = self.try_insert(session, rows, arbiters).await?
+        if all.iter().map(|it| it.rows.len()).sum::<usize>() > 1
+            && let Some(placed) = self.try_insert(session, all).boxed().await?
         {
             return Ok(placed);
         }
         // The rows conflict with each other, or with a concurrent transaction.
-        let mut placed = Vec::with_capacity(rows.len());
-        for row in rows.chunks(1) {
-            let mut attempts = 0..RETRIES_MAX;
-            placed.extend(loop {
-                attempts.next().ok_or_else(concurrent_update)?;
-                if let Some(placed) = self.try_insert(session, row, arbiters).await? {
-                    break placed;
-                }
-            });
+        let mut placed = Vec::new();
+        for proposal in all {
+            for rows in proposal.rows.chunks(1) {
+                let (one, mut attempts) = ([Proposal { rows, ..*proposal }], 0..RETRIES_MAX);
+                placed.extend(loop {
+                    attempts.next().ok_or_else(concurrent_update)?;
+                    if let Some(placed) = self.try_insert(session, &one).boxed().await? {
+                        break placed;
+                    }
+                });
+            }
         }
         Ok(placed)
     }
@@ -71,7 +85,9 @@ impl RowWriter {
         arbiter: Arbiter,
     ) -> Result<Proposed, PgError> {
         for _ in 0..RETRIES_MAX {
-            let placed = self.insert_new(session, std::slice::from_ref(row), &[arbiter]).await?;
+            let (rows, arbiters) = (std::slice::from_ref(row), &[arbiter]);
+            let placed =
+                self.insert_new(session, &[Proposal { writer: self, rows, arbiters }]).await?;
             let (shard, found) = match placed.into_iter().next() {
                 Some(Proposed::Existing(shard, found)) => (shard, found),
                 Some(inserted) => return Ok(inserted),
@@ -93,83 +109,56 @@ impl RowWriter {
     async fn try_insert(
         &self,
         session: &mut Session,
-        rows: &[Row],
-        arbiters: &[Arbiter],
+        all: &[Proposal<'_>],
     ) -> Result<Option<Vec<Proposed>>, PgError> {
-        let mut placed = self.find_existing(session, rows, arbiters).await?;
-        // An undo releases only the locks with a later mark.
-        let start = session.ensure_transaction().next_mark();
-        let new = rows.iter().enumerate().filter(|(at, _)| placed[*at].is_none());
-        let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
-        new.for_each(|(at, row)| {
-            by_shard.entry(key::shard_of_row(&self.run.table, row)).or_default().push(at)
-        });
-        let mut sent = Vec::new();
-        for (shard, positions) in by_shard {
-            let rows = positions.iter().map(|at| rows[*at].clone()).collect();
-            let op = WriteOp::Insert { rows, on_conflict: self.on_conflict.clone() };
-            match self.send(session, shard, op).await {
-                Ok(written) => {
-                    sent.extend((written.affected > 0).then_some(shard));
-                    let rows = positions.into_iter().zip(written.rows);
-                    rows.for_each(|(at, row)| placed[at] = Some(Proposed::Inserted(row)));
+        let prober = session.scope().prober();
+        let through = (&*session.gateway, &prober);
+        let checks =
+            Vec::from_iter(all.iter().map(|it| (it.rows.len(), it.find_existing(through))));
+        let mut placed = Vec::new();
+        // For each shard and proposal, the new rows with their positions in `placed`.
+        let mut new = BTreeMap::<ShardId, BTreeMap<usize, (Vec<usize>, Vec<Row>)>>::new();
+        for (number, existing) in prober.together(checks).await?.into_iter().enumerate() {
+            let Proposal { writer, rows, .. } = all[number];
+            for (row, existing) in rows.iter().zip(existing) {
+                if let Some((shard, stored)) = &existing {
+                    writer.require_in_snapshot(session, *shard, stored).await?;
+                } else {
+                    let of_shard =
+                        new.entry(key::shard_of_row(&writer.run.table, row)).or_default();
+                    let (positions, rows) = of_shard.entry(number).or_default();
+                    positions.push(placed.len());
+                    rows.push(row.clone());
                 }
-                Err(error) if self.is_violation_of(&error, arbiters) => {
-                    undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
-                    let transaction = session.ensure_transaction();
-                    sent.into_iter().chain([shard]).for_each(|it| transaction.wrote_nothing_on(it));
-                    return Ok(None);
-                }
-                Err(error) => return Err(error),
+                placed.push(existing.map(|(shard, stored)| Proposed::Existing(shard, stored)));
             }
+        }
+        // An undo releases only the locks with a later mark.
+        let transaction = session.ensure_transaction();
+        let (start, writes) = (transaction.next_mark(), transaction.write_counts().clone());
+        let sent = async {
+            for (shard, of_shard) in new {
+                let (mut positions, mut ops) = (Vec::new(), Vec::new());
+                for (number, (own, rows)) in of_shard {
+                    let RowWriter { run, on_conflict, .. } = all[number].writer;
+                    ops.push((run, WriteOp::Insert { rows, on_conflict: on_conflict.clone() }));
+                    positions.extend(own);
+                }
+                let rows = positions.into_iter().zip(self.request(session, shard, ops).await?.rows);
+                rows.for_each(|(at, row)| placed[at] = Some(Proposed::Inserted(row)));
+            }
+            session.scope().run_remote_checks().await
+        };
+        match sent.await {
+            Err(error) if all.iter().any(|it| it.is_violated_by(&error)) => {
+                undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
+                session.ensure_transaction().restore_write_counts(&writes);
+                return Ok(None);
+            }
+            sent => sent?,
         }
         let placed: Option<Vec<_>> = placed.into_iter().collect();
         placed.map(Some).ok_or_else(|| PgError::internal("a shard has not answered for each row"))
-    }
-
-    fn is_violation_of(&self, error: &PgError, arbiters: &[Arbiter]) -> bool {
-        let table = &self.run.table;
-        let name_of = |arbiter: &Arbiter| match cross_shard::index_of(table, *arbiter) {
-            Some(at) if !table.indexes[at].is_key_order() => Some(&table.indexes[at].name),
-            _ => table.primary_key_name.as_ref(),
-        };
-        error.code == SqlState::UNIQUE_VIOLATION
-            && arbiters.iter().any(|it| name_of(it) == error.constraint.as_ref())
-    }
-
-    async fn find_existing(
-        &self,
-        session: &mut Session,
-        rows: &[Row],
-        arbiters: &[Arbiter],
-    ) -> Result<Vec<Option<Proposed>>, PgError> {
-        let (table, eval) = (&self.run.table, &self.run.eval);
-        let mut rows = rows.to_vec();
-        // As in PostgreSQL, a proposed row is checked even if it is not inserted.
-        for row in &mut rows {
-            row_checks::generate(table, row, &Default::default())?;
-            row_checks::check_row(table, row, eval)?;
-        }
-        let (prober, mut placed) = (session.scope().prober(), vec![None; rows.len()]);
-        for arbiter in arbiters {
-            let (mut positions, mut wanted) = (Vec::new(), Vec::new());
-            for (at, row) in rows.iter().enumerate().filter(|(at, _)| placed[*at].is_none()) {
-                if let Some(key) = key_of(table, *arbiter, row)? {
-                    positions.push(at);
-                    wanted.push((key::shard_of_row(table, row), key));
-                }
-            }
-            let (through, how) = ((&*session.gateway, &prober), (RowLock::Share, true));
-            let found = find_everywhere(through, (table, *arbiter), &wanted, how).await?;
-            for (at, answers) in positions.into_iter().zip(found) {
-                let mut rows = answers.into_iter().filter_map(|(shard, it)| Some((shard, it.row?)));
-                if let Some((shard, row)) = rows.next() {
-                    self.require_in_snapshot(session, shard, &row).await?;
-                    placed[at] = Some(Proposed::Existing(shard, row));
-                }
-            }
-        }
-        Ok(placed)
     }
 
     /// Fails with 40001 if the transaction's snapshot lacks this version of a row.
@@ -187,6 +176,49 @@ impl RowWriter {
         let request = GetRequest { context: session.read_base(), table, keys };
         let seen = session.readers().get(shard)?.get(request).await?.pop().flatten();
         seen.filter(|seen| seen.version == row.version).map(drop).ok_or_else(concurrent_update)
+    }
+}
+
+impl Proposal<'_> {
+    fn is_violated_by(&self, error: &PgError) -> bool {
+        let table = &self.writer.run.table;
+        let name_of = |arbiter: &Arbiter| match cross_shard::index_of(table, *arbiter) {
+            Some(at) if !table.indexes[at].is_key_order() => Some(&table.indexes[at].name),
+            _ => table.primary_key_name.as_ref(),
+        };
+        error.code == SqlState::UNIQUE_VIOLATION
+            && self.arbiters.iter().any(|it| name_of(it) == error.constraint.as_ref())
+    }
+
+    /// Returns for each row the stored row that has one of its keys.
+    async fn find_existing(
+        &self,
+        through: (&Gateway, &Prober),
+    ) -> Result<Vec<Option<(ShardId, StoredRow)>>, PgError> {
+        let (table, eval) = (&self.writer.run.table, &self.writer.run.eval);
+        let mut rows = self.rows.to_vec();
+        // As in PostgreSQL, a proposed row is checked even if it is not inserted.
+        for row in &mut rows {
+            row_checks::generate(table, row, &Default::default())?;
+            row_checks::check_row(table, row, eval)?;
+        }
+        let mut existing = vec![None; rows.len()];
+        for arbiter in self.arbiters {
+            let (mut positions, mut wanted) = (Vec::new(), Vec::new());
+            for (at, row) in rows.iter().enumerate().filter(|(at, _)| existing[*at].is_none()) {
+                if let Some(key) = key_of(table, *arbiter, row)? {
+                    positions.push(at);
+                    wanted.push((key::shard_of_row(table, row), key));
+                }
+            }
+            let found =
+                find_everywhere(through, (table, *arbiter), &wanted, (RowLock::Share, true))
+                    .await?;
+            for (at, answers) in positions.into_iter().zip(found) {
+                existing[at] = answers.into_iter().find_map(|(shard, it)| Some((shard, it.row?)));
+            }
+        }
+        Ok(existing)
     }
 }
 

@@ -19,10 +19,11 @@ use cortex_shard_api::{
         estimated_size,
     },
 };
+use futures::FutureExt;
 
 use super::{
     cursor_moves::{Fate, has_cursor_on, note_fate},
-    global_conflict::{Proposed, global_arbiters},
+    global_conflict::{Proposal, Proposed, global_arbiters},
     members::Transfer,
     request::{Part, WriteRun, Written},
     row_writer::{RowWriter, changed_columns},
@@ -99,8 +100,9 @@ impl RowWriter {
         let changes = std::mem::take(&mut self.batch).changes;
         let has_arbiters =
             |it: &RowWriter| !global_arbiters(&it.run.table, &it.on_conflict).is_empty();
-        let results = match changes.iter().any(|it| has_arbiters(self.writer(it))) {
-            true => Box::pin(self.insert_unless_taken(session, &changes)).await?,
+        let mut tables = changes.chunk_by(|left, right| left.member == right.member);
+        let results = match tables.any(|it| has_arbiters(self.writer(&it[0]))) {
+            true => self.insert_unless_taken(session, &changes).boxed().await?,
             false => self.send_all(session, &changes).await?,
         };
         for (mut change, mut row) in changes.into_iter().zip(results) {
@@ -139,7 +141,7 @@ impl RowWriter {
     }
 
     /// Sends one request under a new mark, which follows those of the nested statements.
-    async fn request(
+    pub(super) async fn request(
         &self,
         session: &mut Session,
         shard: ShardId,
@@ -165,22 +167,28 @@ impl RowWriter {
 
     /// Runs ON CONFLICT DO NOTHING with global unique keys. Returns an empty row for a conflict.
     async fn insert_unless_taken(
-        &mut self,
+        &self,
         session: &mut Session,
         changes: &[Pending],
     ) -> Result<Vec<Row>, PgError> {
-        let mut results = Vec::with_capacity(changes.len());
-        for changes in changes.chunk_by(|left, right| left.member == right.member) {
-            let writer = self.writer(&changes[0]);
-            let arbiters = global_arbiters(&writer.run.table, &writer.on_conflict);
-            if arbiters.is_empty() {
-                results.extend(self.send_all(session, changes).await?);
-                continue;
+        let mut members = BTreeMap::new();
+        for (place, change) in changes.iter().enumerate() {
+            let (_, _, places, rows) = members.entry(change.member).or_insert_with(|| {
+                let writer = self.writer(change);
+                let arbiters = global_arbiters(&writer.run.table, &writer.on_conflict);
+                (writer, arbiters, Vec::new(), Vec::new())
+            });
+            places.push(place);
+            rows.push(change.event.new.clone().unwrap_or_default());
+        }
+        let all =
+            members.values().map(|(writer, arbiters, _, rows)| Proposal { writer, rows, arbiters });
+        let placed = self.insert_new(session, &Vec::from_iter(all)).await?;
+        let mut results = vec![Row::new(); changes.len()];
+        for (place, proposed) in members.values().flat_map(|it| &it.2).zip(placed) {
+            if let Proposed::Inserted(row) = proposed {
+                results[*place] = row;
             }
-            let rows = Vec::from_iter(changes.iter().filter_map(|it| it.event.new.clone()));
-            let placed = writer.insert_new(session, &rows, &arbiters).await?;
-            let inserted = |it| if let Proposed::Inserted(row) = it { row } else { Row::new() };
-            results.extend(placed.into_iter().map(inserted));
         }
         Ok(results)
     }

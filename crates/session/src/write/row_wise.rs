@@ -43,7 +43,7 @@ use crate::{
     command::snapshot::open_everywhere,
     plans::plan::WritePlan,
     read::{
-        lock_requests::{TableLocks, request_table_locks, storing},
+        lock_requests::{TableLocks, request_table_locks},
         locking::RECHECKS_MAX,
     },
     routines::{
@@ -363,7 +363,7 @@ async fn lock_targets(
         let Some(target) = change.target.clone() else { continue };
         let claims = writer.claims.as_ref().filter(|_| change.stored.is_none());
         if claims.map_or(Ok(true), |parts| parts.claim(&target.0))? {
-            let (member, table) = storing(&writer.table, &target.0);
+            let (member, table) = writer.table.storing_member(&target.0);
             let targets = by_shard.entry(key::shard_of_key(table, &target.0)).or_default();
             targets.push(((member, change.event.kind), target, place));
         }

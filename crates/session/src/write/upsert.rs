@@ -126,8 +126,11 @@ impl Upsert<'_> {
         event.assigned = assigned_by_upsert(&writer.table, self.assignments).into();
         (event.old, event.new) = (Some(old), Some(new));
         let check = self.checks.map(|[_, new]| new);
-        writer.write(session, event, Some(stored), Vec::new(), check).await?;
-        writer.flush(session).await
+        let written = async {
+            writer.write(session, event, Some(stored), Vec::new(), check).await?;
+            writer.flush(session).await
+        };
+        written.await.map_err(refuse_new_partition)
     }
 
     fn do_update(&self, assignments: Vec<(usize, ScalarExpr)>, applies: bool) -> OnConflict {
@@ -212,5 +215,16 @@ impl Upsert<'_> {
             Err(error) if error.code != SqlState::CARDINALITY_VIOLATION => Err(error),
             _ => Ok(true),
         }
+    }
+}
+
+/// Replaces the violation of a partition's bounds, unless it comes from a trigger's statement.
+fn refuse_new_partition(error: PgError) -> PgError {
+    match (&error.table, &error.constraint, &error.context) {
+        (Some(_), None, None) if error.code == SqlState::CHECK_VIOLATION => PgError::unsupported(
+            "ON CONFLICT DO UPDATE cannot move a row to another partition",
+            "Change the partition key with UPDATE or MERGE.",
+        ),
+        _ => error,
     }
 }

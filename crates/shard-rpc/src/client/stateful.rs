@@ -15,7 +15,7 @@ use cortex_shard_api::{
     },
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
-    cross_shard::{ProbeRequest, Probed, RemoteChecks},
+    cross_shard::{CheckAnswer, CheckStep, ProbeRequest, Probed, RemoteChecks},
     delegation::{DelegateAnswer, DelegateRequest},
     descriptor::Fence,
     isolation::{RecentSnapshot, RecentState},
@@ -31,7 +31,7 @@ use super::{
     execute,
 };
 use crate::protocol::{
-    call::{Call, Ranges, RowLocks, Scan, Write},
+    call::{Call, Check, Ranges, RowLocks, Scan, Step, Write},
     plain::{Argument, Numbers},
 };
 
@@ -355,6 +355,30 @@ pub async fn probe(shared: &Arc<Shared>, request: ProbeRequest) -> Result<Vec<Pr
     let build = |tables: &mut Tables<'_>| {
         let context = shared.context(&context, tables.epoch)?;
         Ok(Call::Probe { context, waiter, table: tables.number(&table)?, probe })
+    };
+    shared.call(build).await
+}
+
+pub async fn check_all(
+    shared: &Arc<Shared>,
+    steps: Vec<CheckStep>,
+) -> Result<Vec<CheckAnswer>, ShardError> {
+    let build = |tables: &mut Tables<'_>| {
+        let mut checks = Vec::with_capacity(steps.len());
+        for step in steps {
+            let context = shared.context(step.context(), tables.epoch)?;
+            let (table, step) = match step {
+                CheckStep::Probe(ProbeRequest { table, waiter, probe, .. }) => {
+                    (table, Step::Probe { waiter, probe })
+                }
+                CheckStep::Get(GetRequest { table, keys, .. }) => (table, Step::Get(keys)),
+                CheckStep::Write(WriteRequest { table, op, returning, .. }) => {
+                    (table, Step::Write { op, returning })
+                }
+            };
+            checks.push(Check { context, table: tables.number(&table)?, step });
+        }
+        Ok(Call::CheckAll(checks))
     };
     shared.call(build).await
 }

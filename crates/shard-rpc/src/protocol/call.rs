@@ -204,6 +204,29 @@ pub(crate) enum Call {
     },
     WriteAll(Vec<Write>),
     LockRowsOfTables(Vec<RowLocks>),
+    CheckAll(Vec<Check>),
+}
+
+/// A `CheckStep`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Check {
+    pub context: RequestContext,
+    pub table: TableNumber,
+    pub step: Step,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Step {
+    Probe {
+        waiter: TxnId,
+        probe: Probe,
+    },
+    Get(Vec<Key>),
+    /// Commits if it has no transaction.
+    Write {
+        op: WriteOp,
+        returning: bool,
+    },
 }
 
 /// A `LockRowsRequest`.
@@ -265,6 +288,7 @@ impl Call {
             | Call::Nearest { context, .. } => Some(context),
             Call::WriteAll(writes) => writes.first().map(|it| &it.context),
             Call::LockRowsOfTables(locks) => locks.first().map(|it| &it.context),
+            Call::CheckAll(checks) => checks.first().map(|it| &it.context),
             Call::RollbackTo { .. }
             | Call::Validate(_)
             | Call::Commit(_)
@@ -299,6 +323,9 @@ impl Call {
             Call::Write { commit, .. } => *commit,
             Call::Delegate { context, .. } => context.receipt.is_some(),
             Call::Fence { context, .. } => context.txn.is_none(),
+            Call::CheckAll(checks) => checks
+                .iter()
+                .any(|it| it.context.txn.is_none() && matches!(it.step, Step::Write { .. })),
             _ => false,
         }
     }
@@ -372,6 +399,7 @@ impl Call {
             Call::Execute { .. }
             | Call::WriteAll(_)
             | Call::LockRowsOfTables(_)
+            | Call::CheckAll(_)
             | Call::Fence { .. }
             | Call::Notify { .. }
             | Call::BuildIndex { .. }

@@ -10,7 +10,7 @@ use cortex_shard_api::{
         WriteRequest,
     },
     copies::ChangesRequest,
-    cross_shard::ProbeRequest,
+    cross_shard::{CheckStep, ProbeRequest},
     delegation::DelegateRequest,
     ids::{NodeId, Term},
     moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
@@ -29,7 +29,7 @@ use super::{
     tables::Tables,
 };
 use crate::protocol::{
-    call::{Call, RowLocks, Write},
+    call::{Call, Check, RowLocks, Step, Write},
     check::{self, Defect},
     plain::{Argument, Plain},
 };
@@ -183,6 +183,7 @@ pub(super) fn work(
         Call::Probe { context, waiter, table, probe } => {
             shard!(probe(it = ProbeRequest { context, waiter, table: tables.get(table)?, probe }))
         }
+        Call::CheckAll(checks) => shard!(check_all(it = check_steps(tables, checks)?)),
         Call::Delegate { context, is_open, query_memory, body } => {
             delegate(session, DelegateRequest { context, is_open, query_memory, body })
         }
@@ -306,6 +307,36 @@ fn write_requests(tables: &Tables, writes: Vec<Write>) -> Result<Vec<WriteReques
         check::write(&request).map(|()| request)
     };
     writes.into_iter().map(request).collect()
+}
+
+fn check_steps(tables: &Tables, checks: Vec<Check>) -> Result<Vec<CheckStep>, Defect> {
+    let names_snapshot =
+        |it: &Check| matches!(it.step, Step::Write { op: WriteOp::DeleteRanges { .. }, .. });
+    if !have_one_scope(checks.iter().map(|it| &it.context)) || checks.iter().any(names_snapshot) {
+        return Err("checks of several transactions or snapshots");
+    }
+    let step = |Check { context, table, step }| {
+        let table = tables.get(table)?;
+        Ok(match step {
+            Step::Probe { waiter, probe } => {
+                check::probe(&table, &probe)?;
+                CheckStep::Probe(ProbeRequest { context, waiter, table, probe })
+            }
+            Step::Get(keys) => {
+                check::keys(&keys)?;
+                CheckStep::Get(GetRequest { context, table, keys })
+            }
+            Step::Write { op, returning } => {
+                let (commit, (related, more, deferred)) =
+                    (context.txn.is_none(), Default::default());
+                let request =
+                    WriteRequest { context, table, related, op, commit, returning, more, deferred };
+                check::write(&request)?;
+                CheckStep::Write(request)
+            }
+        })
+    };
+    checks.into_iter().map(step).collect()
 }
 
 fn delegate(session: &Arc<Session>, request: DelegateRequest) -> Work {

@@ -276,6 +276,11 @@ fn locking_query_without_waiting_sees_the_writers_of_children() -> Result<()> {
         let sql = format!("SELECT FROM parents WHERE id = {id} FOR UPDATE NOWAIT");
         ensure!(code(&mut second, &sql) == "55P03", "{sql}");
     }
+    // A skipped row is not locked, and an earlier lock of the transaction stays.
+    second.simple("BEGIN; SELECT FROM parents WHERE id = 11 FOR UPDATE")?;
+    ensure!(value(&mut second, &free.replace("10", "11 ORDER BY id"))? == "10 11");
+    first.simple("COMMIT")?;
+    ensure!(value(&mut first, &free.replace("10", "12 ORDER BY id"))? == "1 2 3 4 5 6 7 8 9 12");
     Ok(())
 }
 

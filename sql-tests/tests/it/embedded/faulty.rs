@@ -22,7 +22,7 @@ use cortex_shard_api::{
     },
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
-    cross_shard::{ProbeRequest, Probed},
+    cross_shard::{CheckAnswer, CheckStep, ProbeRequest, Probed},
     descriptor::Fence,
     expiry::ExpiryStatus,
     statistics::{SampleRequest, TableSample},
@@ -483,6 +483,12 @@ impl ShardClient for Faulty {
         self.arrive_in(request.context.txn).await?;
         self.faults.ask("probe");
         self.answer(self.shard.probe(request).await)
+    }
+
+    async fn check_all(&self, steps: Vec<CheckStep>) -> Result<Vec<CheckAnswer>, ShardError> {
+        self.arrive_in(steps[0].context().txn).await?;
+        self.faults.ask("check_all");
+        self.answer(self.shard.check_all(steps).await)
     }
 
     async fn rollback_to(&self, txn: TxnId, mark: u32) -> Result<(), ShardError> {

@@ -129,3 +129,57 @@ fn key_to_the_same_table_with_many_partitions_sends_one_write_per_shard() -> Res
     }
     Ok(())
 }
+
+#[test]
+fn checks_across_shards_of_many_partitions_send_as_many_requests_as_those_of_one_table()
+-> Result<()> {
+    let database = Database::start(N_SHARDS as u32)?;
+    let (mut client, faults) = (database.connect()?, &database.faults);
+    let columns = "(tenant int, day int, n int REFERENCES @_parent ON DELETE CASCADE,
+        PRIMARY KEY (tenant, day), UNIQUE (day, n))";
+    for (table, partitions) in [("plain", ""), ("t", "PARTITION BY LIST (day)")] {
+        client.simple(
+            &format!(
+                "CREATE TABLE @_parent (id int PRIMARY KEY) WITH (shard_by = 'hash(id)');
+                 INSERT INTO @_parent SELECT generate_series(0, 39);
+                 CREATE TABLE @ {columns} {partitions} WITH (shard_by = 'hash(tenant)')"
+            )
+            .replace('@', table),
+        )?;
+    }
+    client.simple(
+        "DO $$ BEGIN FOR day IN 0..99 LOOP
+             EXECUTE format('CREATE TABLE t%s PARTITION OF t FOR VALUES IN (%s)', day, day);
+         END LOOP; END $$",
+    )?;
+    let rows = "SELECT n / 100 + #, n % 100, n / 100 FROM generate_series(0, 499) n";
+    for (sql, outcome) in [
+        (format!("INSERT INTO @ {} WHERE n < 300", rows.replace('#', "0")), "INSERT 0 300"),
+        (
+            format!("INSERT INTO @ {} ON CONFLICT DO NOTHING", rows.replace('#', "10")),
+            "INSERT 0 200",
+        ),
+        (format!("INSERT INTO @ {}", rows.replace('#', "21")), "23505"),
+        ("UPDATE @ SET n = n + 10".to_owned(), "UPDATE 500"),
+        ("UPDATE @ SET n = n + 28".to_owned(), "23503"),
+        ("SELECT FROM @_parent FOR UPDATE".to_owned(), "SELECT 40"),
+        ("DELETE FROM @_parent WHERE id >= 20".to_owned(), "DELETE 20"),
+    ] {
+        let mut counts = Vec::new();
+        for table in ["plain", "t"] {
+            let (before, _) = (faults.locks() + faults.writes(), faults.asked());
+            match client.simple(&sql.replace('@', table)) {
+                Ok(done) => assert_eq!(done.tag, outcome, "{sql}"),
+                Err(error) => assert_eq!(error.code(), Some(outcome), "{sql}"),
+            }
+            counts.push(
+                faults.asked().values().sum::<u64>() + faults.locks() + faults.writes() - before,
+            );
+        }
+        assert!(counts[1] <= counts[0], "{sql}: {counts:?}");
+    }
+    let moves =
+        "INSERT INTO t VALUES (99, 0, 10) ON CONFLICT (day, n) DO UPDATE SET day = 1, n = 19";
+    assert_eq!(client.simple(moves).expect_err("another partition").code(), Some("0A000"));
+    Ok(())
+}

@@ -17,7 +17,7 @@ use cortex_shard_api::{
     cluster::{ClusterError, ClusterLock, Join, Joined, LockId, Members, MetaClient, Report},
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
-    cross_shard::{ProbeRequest, Probed, RemoteChecks},
+    cross_shard::{CheckAnswer, CheckStep, ProbeRequest, Probed, RemoteChecks},
     descriptor::Fence,
     expiry::ExpiryStatus,
     moves::{
@@ -173,6 +173,7 @@ mortal! {
     fn check_deferred(request: CheckDeferredRequest) -> Vec<Oid>, txn request.context.txn;
     fn check_deferred_locally(request: CheckDeferredRequest) -> (Vec<Oid>, RemoteChecks), txn request.context.txn;
     fn probe(request: ProbeRequest) -> Vec<Probed>, txn request.context.txn;
+    fn check_all(steps: Vec<CheckStep>) -> Vec<CheckAnswer>, txn steps[0].context().txn;
     fn rollback_to(txn: TxnId, mark: u32) -> (), txn Some(txn);
     fn validate(txn: TxnId) -> (), txn Some(txn);
     fn commit(txn: TxnId) -> LogIndex, txn Some(txn);
