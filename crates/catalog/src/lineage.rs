@@ -189,6 +189,24 @@ impl Catalog {
         closure(self.children(table), |it| self.children(it.descriptor.oid))
     }
 
+    /// Returns a table or an index, and then its partitions or their copies of the index.
+    pub fn with_partitions_of(&self, relation: Oid) -> Vec<Oid> {
+        let mut all = vec![relation];
+        if self.tables.get(&relation).is_some_and(|it| it.is_partitioned()) {
+            all.extend(self.descendants(relation).iter().map(|it| it.descriptor.oid));
+        } else if let Some((table, _)) = self.index(relation) {
+            let mut unvisited = vec![(table.descriptor.oid, relation)];
+            while let Some((table, index)) = unvisited.pop() {
+                for child in self.children(table) {
+                    let copy = child.lineage.copy_of(index);
+                    unvisited.extend(copy.map(|it| (child.descriptor.oid, it)));
+                    all.extend(copy);
+                }
+            }
+        }
+        all
+    }
+
     /// Returns all tables above a table, the nearest first.
     pub fn ancestors<'c>(&'c self, table: &'c Table) -> Vec<&'c Arc<Table>> {
         closure(self.parents(table), |it| self.parents(it))

@@ -4,10 +4,11 @@
 //! searches are only slower until it is ready. Interrupting the wait therefore does not stop the
 //! build, and the client gets a notice.
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use cortex_cluster::catalog::{CatalogStore, vector_indexes::progress};
 use cortex_errors::PgError;
+use cortex_planner::catalog::Table;
 use cortex_session_api::statement::Notice;
 use cortex_shard_api::Oid;
 use futures::future::try_join_all;
@@ -27,7 +28,8 @@ const ANSWER_WAIT: Duration = Duration::from_secs(60);
 pub(crate) async fn await_index(session: &mut Session, index: Oid) {
     let (_shield, cancel) = session.shield.raise_cancellable();
     session.show(|activity| activity.index = Some(index));
-    let waited = cancel.run_until_cancelled(built(&session.gateway.store, index)).await;
+    let waited =
+        cancel.run_until_cancelled(built_in_partitions(&session.gateway.store, index)).await;
     session.show(|activity| activity.index = None);
     let reason = match waited {
         Some(Ok(())) => return,
@@ -70,6 +72,22 @@ pub(super) async fn rebuild_index(store: &CatalogStore, index: Oid) -> Result<()
     built(store, index).await
 }
 
+async fn built_in_partitions(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
+    let catalog = store.current();
+    // Any other index was built by the statement.
+    let is_vector = |(table, at): (&Arc<Table>, Option<usize>)| {
+        at.is_some_and(|at| table.descriptor.indexes[at].vector().is_some())
+    };
+    let all = match catalog.index(index).is_some_and(is_vector) {
+        true => catalog.with_partitions_of(index),
+        false => vec![index],
+    };
+    for index in all {
+        built(store, index).await?;
+    }
+    Ok(())
+}
+
 /// Returns when searches use the index on all shards, or when its state cannot be determined.
 async fn built(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
     let mut pause = PAUSE_MIN;
@@ -90,7 +108,7 @@ async fn built(store: &CatalogStore, index: Oid) -> Result<(), PgError> {
     }
 }
 
-fn index_name(table: &cortex_planner::catalog::Table, index: Oid) -> String {
+fn index_name(table: &Table, index: Oid) -> String {
     let names = table.relation_names();
     names.into_iter().find(|(oid, _)| *oid == index).map_or(String::new(), |(_, name)| name)
 }

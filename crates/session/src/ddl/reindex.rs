@@ -3,6 +3,8 @@
 //! current format, online unless it runs in a transaction. Vector indexes get a new graph.
 //! Other indexes cannot become outdated.
 
+use std::collections::BTreeSet;
+
 use cortex_errors::PgError;
 use cortex_planner::{
     bind::ddl::plan::{can_omit_slot, needs_conversion},
@@ -36,7 +38,8 @@ pub(crate) async fn renew_indexes(
             _ => None,
         })
     };
-    let named: Vec<Oid> = names.iter().filter_map(object).collect();
+    let named = names.iter().filter_map(object).flat_map(|it| catalog.with_partitions_of(it));
+    let named = BTreeSet::from_iter(named);
     let is_online = session.transaction.is_none() && !session.in_any_block();
     let mut converted = Vec::new();
     for table in catalog.tables.values().filter(|it| is_online && needs_conversion(&it.descriptor))
