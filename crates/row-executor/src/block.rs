@@ -14,8 +14,7 @@ use crate::{
     Halt,
     groups::Groups,
     merge::Stage,
-    plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step, TableAccess},
-    rows_to_lock,
+    plan::{Block, Expr, Extent, LockWait, Members, Outputs, Source, Step, TableAccess},
     run::Run,
     scan::Scan,
     search::{Demand, Stream},
@@ -27,6 +26,9 @@ const BYTES_PER_UNIT: usize = 512;
 /// A repeated locking search asks for this many more rows, and a multiple of the previous number.
 const SPARE_ROWS: usize = 16;
 const SPARE_FACTOR: usize = 3;
+
+/// Each member of a family costs a request, whereas DataFusion reads all of a shard with one.
+const MEMBERS_MAX: usize = 64;
 
 /// The position of a step within its relation.
 struct Cursor<'p> {
@@ -269,6 +271,9 @@ impl Run<'_> {
                     Box::pin(Stream::open(self, access, search, first)).await?,
                 ));
             }
+            Source::Table(access) if let Some(members) = &access.members => {
+                return cursor(Rows::Computed(self.read_members(access, members).await?.into(), 0));
+            }
             Source::Table(access) if access.extent == Extent::Whole => {
                 let n_max = self.small_table_rows;
                 let mut scan = Scan::open(self, access, first, Some(n_max + 1)).await?;
@@ -290,6 +295,38 @@ impl Run<'_> {
         };
         self.cached_rows.insert(first, rows.clone());
         cursor(Rows::Computed(rows, 0))
+    }
+
+    /// Returns the rows of a table and of its descendants.
+    fn read_members<'r>(
+        &'r mut self,
+        access: &'r TableAccess,
+        members: &'r Members,
+    ) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
+        Box::pin(async move {
+            let (filter, mut parameters) = (members.filter.as_ref(), Vec::new());
+            for parameter in &members.parameters {
+                parameters.push(self.value(parameter).await?);
+            }
+            let below =
+                self.host.matching_members(&access.table, filter, &parameters, &self.eval)?;
+            if below.len() > MEMBERS_MAX {
+                return Err(Halt::TooLarge);
+            }
+            let mut rows = Vec::new();
+            // The root is read even if it stores no rows: with it, shards reject an outdated family.
+            for at in std::iter::once(0).chain(below) {
+                let member = members.reads.get(&at).ok_or(Halt::Invalid)?;
+                let mut cursor = self.open(&member.step, None).await?;
+                while self.load(&member.step, &mut cursor.rows, Demand::default()).await? {
+                    let row = member.row.iter().map(|it| self.evaluate(it));
+                    rows.push(row.collect::<Result<Row, Halt>>()?);
+                }
+                self.charge(1)?;
+                self.cooperate().await;
+            }
+            Ok(rows)
+        })
     }
 
     /// Saves the current row, unless DISTINCT removes it.
@@ -348,11 +385,9 @@ impl Run<'_> {
                     targets.push((position, key, version));
                 }
             }
-            let (by_shard, positions) = rows_to_lock(&lock.table, targets);
             let skips_changed = lock.wait == LockWait::SkipLocked && self.options.skips_changed;
             let mut is_kept = vec![true; rows.len()];
-            let outcomes = self.host.lock_all(lock, by_shard).await?;
-            for (position, outcome) in positions.into_iter().zip(outcomes) {
+            for (position, outcome) in self.host.lock_all(lock, targets).await? {
                 match outcome {
                     LockedRow::Same(_) => {}
                     LockedRow::Changed if !skips_changed => return Err(Halt::Changed),

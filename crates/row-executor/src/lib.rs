@@ -20,12 +20,12 @@ pub mod search;
 #[doc(hidden)]
 pub mod windows;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use cortex_kernels::session::EvalContext;
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, TableDescriptor, ValueError, ValueErrorKind,
+    Datum, LogIndex, ScalarExpr, ShardError, ShardId, TableDescriptor, ValueError, ValueErrorKind,
     client::{Key, LockedRow, ShardClient},
     key::shard_of_key,
 };
@@ -39,25 +39,9 @@ pub use self::{
 /// Maximum rows of a table that the executor reads without a key or an index.
 pub const SMALL_TABLE_ROWS: usize = 512;
 
-/// The keys of rows by shard, each with the version that was read.
+/// Rows to lock, each with a number, its key and the version that was read.
 #[doc(hidden)]
-pub type RowsToLock = BTreeMap<ShardId, Vec<(Key, LogIndex)>>;
-
-/// Groups numbered rows for `Host::lock_all`. Also returns the numbers in the order of its outcomes.
-#[doc(hidden)]
-pub fn rows_to_lock(
-    table: &TableDescriptor,
-    rows: Vec<(usize, Key, LogIndex)>,
-) -> (RowsToLock, Vec<usize>) {
-    let (mut by_shard, mut numbers) = (RowsToLock::new(), Vec::new());
-    for (number, key, version) in rows {
-        let shard = shard_of_key(table, &key);
-        numbers.push((shard, number));
-        by_shard.entry(shard).or_default().push((key, version));
-    }
-    numbers.sort_by_key(|it| it.0);
-    (by_shard, Vec::from_iter(numbers.into_iter().map(|it| it.1)))
-}
+pub type RowsToLock = Vec<(usize, Key, LogIndex)>;
 
 /// The process in which an attempt runs.
 #[async_trait]
@@ -72,19 +56,45 @@ pub trait Host: Send {
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt>;
 
-    /// Like `lock_rows`, for several shards. Returns the outcomes in the same order. They may end
-    /// after a shard with a changed row.
+    /// Like `lock_rows`, for several shards. Returns the outcomes with the numbers of their rows.
+    /// Some may be missing if a row has changed.
     #[doc(hidden)]
     async fn lock_all(
         &mut self,
         lock: &plan::Lock,
         rows: RowsToLock,
-    ) -> Result<Vec<LockedRow>, Halt> {
+    ) -> Result<Vec<(usize, LockedRow)>, Halt> {
         let mut outcomes = Vec::new();
-        for (shard, rows) in rows {
-            outcomes.extend(self.lock_rows(shard, lock, rows).await?);
+        for (number, key, version) in rows {
+            let shard = shard_of_key(&lock.table, &key);
+            let locked = self.lock_rows(shard, lock, vec![(key, version)]).await?;
+            outcomes.extend(locked.into_iter().map(|it| (number, it)));
         }
         Ok(outcomes)
+    }
+
+    /// Returns the descendants of a table that can have a row for which the filter holds.
+    #[doc(hidden)]
+    fn matching_members(
+        &self,
+        _table: &Arc<TableDescriptor>,
+        _filter: Option<&ScalarExpr>,
+        _parameters: &[Datum],
+        _eval: &EvalContext,
+    ) -> Result<Vec<usize>, Halt> {
+        Err(Halt::Invalid)
+    }
+
+    /// Evaluates an expression that calls a user's function.
+    #[doc(hidden)]
+    async fn evaluate(
+        &mut self,
+        _expr: &ScalarExpr,
+        _registers: &[Datum],
+        _parameters: &[Datum],
+        _eval: &EvalContext,
+    ) -> Result<Datum, Halt> {
+        Err(Halt::Invalid)
     }
 
     /// True if the host sends requests together, so that each costs less than a round trip.

@@ -5,7 +5,7 @@
 //!
 //! Plans travel to shards (`program`), so a change of these types is a change of the protocol.
 
-use std::{ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 #[doc(hidden)]
 pub use cortex_kernels::aggregates::{OrderedBy, Spec};
@@ -45,7 +45,7 @@ impl Block {
             return None;
         };
         let is_plain = step.on.is_empty() && step.filter.is_empty() && !step.is_outer;
-        (is_plain && access.search.is_none() && access.extent != Extent::Whole)
+        (is_plain && access.reads_paths() && access.extent != Extent::Whole)
             .then_some((step, access))
     }
 
@@ -131,6 +131,36 @@ pub struct TableAccess {
     #[doc(hidden)]
     #[serde(skip)]
     pub search: Option<Arc<Search>>,
+    /// Replaces the paths for a table with descendants. Only a plan with a search has such a table.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub members: Option<Box<Members>>,
+}
+
+impl TableAccess {
+    pub(crate) fn reads_paths(&self) -> bool {
+        self.search.is_none() && self.members.is_none()
+    }
+}
+
+/// Reads a table and its descendants, one after the other. The step checks all conditions itself.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Members {
+    /// The conditions that can exclude a member, over the table's row and `parameters`.
+    pub filter: Option<ScalarExpr>,
+    pub parameters: Vec<Expr>,
+    /// By position in the family.
+    pub reads: BTreeMap<usize, MemberRead>,
+}
+
+/// Reads one stored table into registers of its own.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct MemberRead {
+    pub step: Step,
+    /// The value for each register of the whole table.
+    pub row: Vec<ScalarExpr>,
 }
 
 /// Reads the nearest rows from a vector index, until they yield the block's LIMIT and OFFSET. The
@@ -258,6 +288,10 @@ pub struct Expr {
     pub arrays: Vec<ScalarExpr>,
     /// True for a condition in `Step::on` that an exact search in a GIN index makes needless.
     pub is_searched: bool,
+    /// True if only the host can evaluate `scalar`. Only a plan with a search has such expressions.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub calls_routine: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -104,6 +104,7 @@ impl Run<'_> {
             return None;
         };
         let is_exact = block.is_separable()
+            && access.reads_paths()
             && [&block.filter, &step.on, &step.filter].iter().all(|it| it.is_empty())
             && path.exprs().iter().all(|expr| expr.subqueries.is_empty());
         if is_exact { self.ranges(access, path).await.ok() } else { None }

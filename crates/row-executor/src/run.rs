@@ -12,6 +12,7 @@ use cortex_shard_api::{
     row::{self, RowLayout},
     value::ArrayValue,
 };
+use futures::future::BoxFuture;
 
 use crate::{
     Halt, Host, SMALL_TABLE_ROWS,
@@ -164,7 +165,7 @@ impl<'a> Run<'a> {
 
     /// Returns the shards that the first step reads, if they are known without reading a row.
     pub async fn first_shards(&mut self, block: &Block) -> Option<Vec<ShardId>> {
-        let access = block.first_table().filter(|it| it.search.is_none())?;
+        let access = block.first_table().filter(|it| it.reads_paths())?;
         if access.paths.iter().flat_map(Path::exprs).any(|expr| !expr.subqueries.is_empty()) {
             return None;
         }
@@ -322,7 +323,16 @@ impl<'a> Run<'a> {
 
     pub(crate) async fn value(&mut self, expr: &Expr) -> Result<Datum, Halt> {
         self.prepare(expr).await?;
+        if expr.calls_routine {
+            return self.call(&expr.scalar).await;
+        }
         self.evaluate(&expr.scalar)
+    }
+
+    /// Evaluates an expression that calls a user's function. That is not charged, because DataFusion
+    /// would make the call for more rows.
+    fn call<'r>(&'r mut self, expr: &'r ScalarExpr) -> BoxFuture<'r, Result<Datum, Halt>> {
+        self.host.evaluate(expr, &self.registers, self.parameters, &self.eval)
     }
 
     /// True if all terms hold for the current registers.
@@ -341,7 +351,11 @@ impl<'a> Run<'a> {
                 continue;
             }
             self.prepare(term).await?;
-            if !scalar::holds(&term.scalar, &self.registers, self.parameters, &self.eval)? {
+            let holds = match term.calls_routine {
+                true => matches!(self.call(&term.scalar).await?, Datum::Bool(true)),
+                false => scalar::holds(&term.scalar, &self.registers, self.parameters, &self.eval)?,
+            };
+            if !holds {
                 return Ok(false);
             }
         }

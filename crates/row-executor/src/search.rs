@@ -31,6 +31,8 @@ pub const WHOLE_TABLE_ROWS: usize = 64 * crate::SMALL_TABLE_ROWS;
 pub struct Nearest {
     pub table: Arc<TableDescriptor>,
     pub search: Arc<Search>,
+    /// Positions of the columns that are read from the rows.
+    pub columns: Vec<usize>,
     pub vector: Datum,
     pub parameters: Arc<[Datum]>,
     pub distance_max: Option<f64>,
@@ -92,6 +94,7 @@ impl<'p> Stream<'p> {
         let asked = Nearest {
             table: access.table.clone(),
             search: search.clone(),
+            columns: access.columns.clone(),
             vector,
             parameters: parameters.into(),
             distance_max,

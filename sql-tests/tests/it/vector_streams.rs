@@ -17,7 +17,7 @@ const JOINS: [&str; 6] = [
     "JOIN @ o ON o.id = c.id + 1 AND o.tenant > ?",
 ];
 
-const FILTERS: [&str; 13] = [
+const FILTERS: [&str; 17] = [
     "true",
     "c.tenant < ?",
     "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
@@ -31,6 +31,10 @@ const FILTERS: [&str; 13] = [
     "2 > (c.meta ->> 'team')::int",
     "1 - (c.e <-> '[3,3,3]') >= -?",
     "c.e IS NOT NULL",
+    "is_owner(c.tenant, ?)",
+    "c.tenant IN (SELECT owners(?))",
+    "c.tenant NOT IN (SELECT * FROM owners(?))",
+    "(c.tenant = first_owner(?) OR CASE WHEN c.id < 0 THEN first_owner(-1) > 0 END)",
 ];
 
 const VECTORS: [&str; 3] = ["'[3,3,3]'", "'[?,0,9]'", "(SELECT e FROM @ WHERE id = ?)"];
@@ -53,13 +57,43 @@ fn pick(rng: &mut StdRng, forms: &[&str]) -> String {
     forms.choose(rng).expect("a form").replace('?', &rng.random_range(0..40).to_string())
 }
 
-fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
-    client.simple(
-        "CREATE ROLE reader; CREATE TABLE documents (id int PRIMARY KEY, owner int);
-         INSERT INTO documents SELECT n, n * 7 % 40 FROM generate_series(1, 300) n",
-    )?;
+const TABLES: &str = "CREATE TABLE documents (id int PRIMARY KEY, owner int);
+    CREATE TABLE indexed (id int PRIMARY KEY, tenant int, document int, meta jsonb, e vector(3))
+        WITH (shard_by = 'hash(id)')";
+
+/// The partitions have several levels and column orders.
+const PARTITIONED_TABLES: &str = "
+    CREATE TABLE documents (id int PRIMARY KEY, owner int) PARTITION BY HASH (id);
+    CREATE TABLE documents_0 PARTITION OF documents FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+    CREATE TABLE documents_1 (owner int, id int PRIMARY KEY);
+    ALTER TABLE documents ATTACH PARTITION documents_1 FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+    CREATE TABLE indexed (id int PRIMARY KEY, gone int, tenant int, document int, meta jsonb, e vector(3))
+        PARTITION BY RANGE (id) WITH (shard_by = 'hash(id)');
+    CREATE TABLE low PARTITION OF indexed FOR VALUES FROM (0) TO (400);
+    ALTER TABLE indexed DROP gone;
+    CREATE TABLE middle (e vector(3), meta jsonb, document int, tenant int, id int PRIMARY KEY)
+        WITH (shard_by = 'hash(id)');
+    ALTER TABLE indexed ATTACH PARTITION middle FOR VALUES FROM (400) TO (900);
+    CREATE TABLE high PARTITION OF indexed DEFAULT PARTITION BY HASH (id);
+    CREATE TABLE high_0 PARTITION OF high FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+    CREATE TABLE high_1 PARTITION OF high FOR VALUES WITH (MODULUS 2, REMAINDER 1)";
+
+const FUNCTIONS: &str = "
+    CREATE FUNCTION is_owner(o int, n int) RETURNS bool LANGUAGE plpgsql STABLE
+        AS 'BEGIN RETURN o * 23 % 40 < n; END';
+    CREATE FUNCTION owners(n int) RETURNS SETOF int LANGUAGE sql STABLE SECURITY DEFINER
+        AS 'SELECT owner FROM documents WHERE id < n';
+    CREATE FUNCTION first_owner(n int) RETURNS int LANGUAGE plpgsql STABLE
+        AS 'BEGIN ASSERT n >= 0; RETURN n * 7 % 40; END'";
+
+fn run(client: &mut Client, (tables, method): (&str, &str), seed: u64) -> Result<()> {
+    client.simple(&format!(
+        "CREATE ROLE reader; {tables}; {FUNCTIONS};
+         INSERT INTO documents SELECT n, n * 7 % 40 FROM generate_series(1, 300) n;
+         CREATE TABLE plain (id int PRIMARY KEY, tenant int, document int, meta jsonb, e vector(3))
+             WITH (shard_by = 'hash(id)')"
+    ))?;
     for sql in [
-        "CREATE TABLE @ (id int PRIMARY KEY, tenant int, document int, meta jsonb, e vector(3)) WITH (shard_by = 'hash(id)')",
         // The long values keep `meta` out of the index's columns.
         "INSERT INTO @ SELECT n, n % 37, n / 5, jsonb_build_object('team', n % 100, 'x', repeat('x', 3000)),
              ARRAY[n * n % 17, n % 11, n * 3 % 13] FROM generate_series(1, 1500) n",
@@ -73,14 +107,20 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
     }
     client.simple(&format!("CREATE INDEX ON indexed USING {method} (e vector_l2_ops)"))?;
     let join = "JOIN documents d ON d.id = c.document AND d.owner > 3";
-    for (clauses, expected) in
-        [(join, "VectorScan"), ("WHERE meta ->> 'team' = 'absent'", "candidates=0")]
-    {
+    for (clauses, expected) in [
+        (join, "VectorScan"),
+        ("WHERE meta ->> 'team' = 'absent'", "candidates=0"),
+        ("WHERE document IN (SELECT id FROM documents WHERE owner > 9)", "VectorScan"),
+        ("WHERE is_owner(tenant, 20)", "VectorScan"),
+        ("WHERE tenant IN (SELECT owners(20))", "Vector"),
+        (&format!("{join} AND tenant IN (SELECT * FROM owners(20))"), "VectorScan"),
+    ] {
         let sql = format!(
             "EXPLAIN ANALYZE SELECT c.id FROM indexed c {clauses} ORDER BY e <-> '[1,2,3]' LIMIT 5"
         );
         let plan = format!("{:?}", client.simple(&sql)?.text());
         ensure!(plan.contains(expected) && !plan.contains("all rows"), "{plan}");
+        ensure!(!plan.contains("warning"), "{plan}");
     }
     let lateral = format!(
         "SELECT q.id, s.id FROM @ q, LATERAL (SELECT c.id FROM @ c {join} WHERE 1 - (c.e <-> q.e) > -2
@@ -107,6 +147,8 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
             let rank = format!("rank() OVER (ORDER BY c.e <-> {vector})");
             let rank = pick(rng, &["0", "0", &rank]);
             let locks = ["", "", "FOR UPDATE OF c", "FOR SHARE OF c SKIP LOCKED"];
+            // A sort above a window does not order ties by the primary key.
+            let rest = if rank == "0" { rest } else { rest.replace("LIMIT", ", c.id LIMIT") };
             let lock = pick(rng, if rank == "0" { &locks } else { &[""] });
             let search = format!(
                 "SELECT c.id, {rank} FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest} {lock}"
@@ -132,13 +174,111 @@ fn run(client: &mut Client, method: &str, seed: u64) -> Result<()> {
 #[test]
 fn searches_of_a_graph_equal_a_sort() -> Result<()> {
     let server = CortexServer::start(2)?;
-    run(&mut server.connect()?, "hnsw", 1)
+    run(&mut server.connect()?, (TABLES, "hnsw"), 1)
 }
 
 #[test]
 fn searches_of_lists_in_shard_processes_equal_a_sort() -> Result<()> {
     let cluster = ClusterServer::start(2, 1)?;
-    run(&mut Client::connect(&cluster.target(1)?)?, "ivfflat", 2)
+    run(&mut Client::connect(&cluster.target(1)?)?, (TABLES, "ivfflat"), 2)
+}
+
+#[test]
+fn searches_of_partitions_equal_a_sort() -> Result<()> {
+    let cluster = ClusterServer::start(2, 1)?;
+    run(&mut Client::connect(&cluster.target(1)?)?, (PARTITIONED_TABLES, "hnsw"), 3)
+}
+
+#[test]
+fn locking_search_of_partitions_claims_rows_of_a_new_partition() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    let (mut one, mut other) = (cluster.connect(1)?, cluster.connect(2)?);
+    one.simple(&format!(
+        "{PARTITIONED_TABLES}; CREATE INDEX ON indexed USING hnsw (e vector_l2_ops);
+         INSERT INTO indexed (id, e) SELECT n, ARRAY[n, 0, 0] FROM generate_series(1, 1000) n"
+    ))?;
+    let claim =
+        "UPDATE indexed SET tenant = 1 WHERE id IN (SELECT id FROM indexed WHERE tenant IS NULL
+        ORDER BY e <-> '[399.6,0,0]' LIMIT 2 FOR UPDATE SKIP LOCKED)";
+    let plan = value(&mut one, &format!("EXPLAIN {claim}"))?;
+    ensure!(plan.contains("VectorScan"), "{plan}");
+    let claimed = "SELECT id FROM indexed WHERE tenant = 1 ORDER BY id";
+    one.simple(&format!("BEGIN; {claim}"))?;
+    other.simple(claim)?;
+    ensure!(value(&mut other, claimed)? == "398 401");
+    one.simple("COMMIT")?;
+    one.simple(
+        "CREATE TABLE new PARTITION OF indexed FOR VALUES FROM (-9) TO (0);
+         INSERT INTO indexed (id, e) VALUES (-1, '[399,0,0]')",
+    )?;
+    other.simple(claim)?;
+    ensure!(value(&mut other, claimed)? == "-1 398 399 400 401 402");
+    Ok(())
+}
+
+#[test]
+fn function_of_a_search_sees_no_row_that_a_policy_hides() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(&format!(
+        "{POINTS}; CREATE ROLE reader; GRANT SELECT ON p TO reader;
+         CREATE FUNCTION is_even(n int) RETURNS bool LANGUAGE plpgsql STABLE AS 'BEGIN RETURN n % 2 = 0; END';
+         CREATE FUNCTION spy(n int) RETURNS bool LANGUAGE plpgsql STABLE COST 0.01
+             AS 'BEGIN ASSERT n % 2 = 0; RETURN true; END';
+         ALTER TABLE p ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON p USING (is_even(b));
+         SET ROLE reader"
+    ))?;
+    let search = "SELECT id FROM p WHERE # ORDER BY e <-> '[0,0]' LIMIT 3";
+    let shown = search.replace('#', "true").replace("id", "id, spy(b)");
+    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {shown}"))?;
+    ensure!(plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
+    for filter in ["true", "spy(b)", "EXISTS (SELECT FROM p o WHERE o.id = p.id + 2 AND spy(o.b))"]
+    {
+        ensure!(value(&mut client, &search.replace('#', filter))? == "2 4 6", "{filter}");
+    }
+    Ok(())
+}
+
+#[test]
+fn warning_names_why_the_index_is_not_used() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    let listed = "SELECT count(*) FROM cortex.problems WHERE kind = 'vector_search_sorted'";
+    let search = "SELECT FROM p ORDER BY e <-> '[0,0]' LIMIT 2";
+    let partial =
+        "DROP INDEX p_e_idx; CREATE INDEX part ON p USING hnsw (e vector_l2_ops) WHERE b > 0";
+    let keyless = "DROP TABLE p; CREATE TABLE p (e vector(2)); CREATE INDEX ON p USING hnsw (e vector_l2_ops)";
+    let no_search = "no ORDER BY distance with a LIMIT";
+    for (change, sql, cause) in [
+        ("", &search.replace("<->", "<=>")[..], "index p_e_idx needs a plain ascending <->"),
+        ("", &search.replace("LIMIT", "DESC LIMIT"), "index p_e_idx needs a plain ascending <->"),
+        (partial, search, "index part is partial"),
+        (keyless, &format!("{search} FOR UPDATE"), "table p has no primary key"),
+        ("CREATE TABLE child () INHERITS (p)", search, "table p has children"),
+        ("", &search.replace("SELECT", "SELECT count(*) OVER ()"), "window"),
+        ("", &search.replace("'[0,0]'", "(SELECT e FROM p WHERE id = 0)"), "query vector is NULL"),
+        ("", "SELECT min(e <-> '[0,0]') FROM p", no_search),
+        ("", "SELECT array_agg(id ORDER BY e <-> '[0,0]') FROM p", no_search),
+        ("", "SELECT DISTINCT ON (b) id FROM p ORDER BY b, e <-> '[0,0]'", no_search),
+        ("", "SELECT id FROM p WHERE e <-> '[0,0]' < 9", no_search),
+        (
+            "",
+            "SELECT FROM (SELECT rank() OVER (ORDER BY e <-> '[0,0]') AS r FROM p) s WHERE r < 3",
+            no_search,
+        ),
+    ] {
+        client.simple(&format!("DROP TABLE IF EXISTS p CASCADE; {POINTS}"))?;
+        client.simple(&format!(
+            "SELECT min(e <-> '[0,0]') FROM p WHERE id = 3; SELECT avg(e <-> '[0,0]') FROM p;
+             SELECT FROM (SELECT e <-> '[0,0]' AS d FROM p WHERE e <-> '[0,0]' < 9) s ORDER BY d LIMIT 2"
+        ))?;
+        ensure!(value(&mut client, listed)? == "0");
+        client.simple(&format!("{change}; {sql}"))?;
+        ensure!(value(&mut client, listed)? == "1", "{sql}");
+        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+        ensure!(plan.contains(cause), "{sql}: {plan}");
+    }
+    Ok(())
 }
 
 const POINTS: &str = "CREATE TABLE p (id int PRIMARY KEY, b int, e vector(2)) WITH (shard_by = 'hash(id)');

@@ -296,7 +296,7 @@ async fn explain_query(
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
     let mut plan = explain::explain(&plan, analyze);
     if query.sorts_for_search || query.is_search() && !plan.has_search() {
-        plan.warn_of_sort();
+        plan.warn_of_sort(query.search_warning.as_deref());
     }
     Ok(ExplainedPlan { plan, planning, execution })
 }
@@ -320,7 +320,7 @@ async fn explain_subplans(
             .await?
         {
             Some(subplan) => plan.add_subplan(subplan),
-            None => plan.warn_of_sort(),
+            None => plan.warn_of_sort(None),
         }
     }
     Ok(())
@@ -346,7 +346,7 @@ async fn explain_search(
         let sorted = spare_query(&session.environment(), &search.sorted, &inner.parameters)?;
         let mut shown = explain_query(session, sorted, inner, parameters, analyze, tables).await?;
         if !sorted.is_search() && !shown.plan.has_search() {
-            shown.plan.warn_of_sort();
+            shown.plan.warn_of_sort(None);
         }
         return Ok(shown);
     };

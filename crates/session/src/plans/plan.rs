@@ -86,6 +86,8 @@ pub(crate) struct QueryPlan {
     pub costed: Option<CostedPlans>,
     /// True if DataFusion answers a vector search of the query without the index.
     pub sorts_for_search: bool,
+    /// The binder's text for EXPLAIN, if no plan of the query reads the index.
+    pub search_warning: Option<Arc<str>>,
     pub columns: Arc<[OutputColumn]>,
     /// The form for a cursor, if this one joins subqueries to the rows of `locked`.
     pub without_joins: Option<Box<(Plan, Access)>>,
@@ -106,6 +108,7 @@ impl QueryPlan {
         QueryPlan {
             sorts_for_search: rows.as_ref().is_some_and(|it| it.plan.has_search)
                 && !has_top_k(&bound.plan).unwrap_or(false),
+            search_warning: None,
             costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
             locked,
             locked_per_row: locked_per_row::locks_in(&bound.plan),
@@ -143,14 +146,19 @@ impl QueryPlan {
     pub fn with_plan(&self, plan: LogicalPlan) -> QueryPlan {
         let identified = self.identified.clone();
         let copy = QueryPlan::new(BoundQuery { plan, ..self.bound.clone() });
-        QueryPlan { identified, sorts_for_search: self.sorts_for_search, ..copy }
+        QueryPlan { identified, ..self.with_warning(copy) }
     }
 
     /// Plans a form of this locking query whose rows keep the identity columns after `columns`.
     pub fn with_identities(&self, bound: BoundQuery) -> QueryPlan {
         let (columns, identified) = (bound.columns.clone().into(), bound.locking.clone());
         let copy = QueryPlan::new(bound.with_identities());
-        QueryPlan { columns, identified, sorts_for_search: self.sorts_for_search, ..copy }
+        QueryPlan { columns, identified, ..self.with_warning(copy) }
+    }
+
+    fn with_warning(&self, copy: QueryPlan) -> QueryPlan {
+        let search_warning = self.search_warning.clone();
+        QueryPlan { sorts_for_search: self.sorts_for_search, search_warning, ..copy }
     }
 
     /// Returns the query `with_identities`, if each of its rows comes from certain locked rows.
@@ -360,7 +368,7 @@ impl Plan {
     }
 
     /// Records that a search of the statement sorts. The binder does not say in which part.
-    pub fn mark_sorted_search(&mut self) {
+    pub fn mark_sorted_search(&mut self, warning: &str) {
         let queries = match self {
             Plan::Query(query) => vec![query],
             Plan::Write(write) => Vec::from_iter(&mut write.read),
@@ -371,7 +379,9 @@ impl Plan {
             _ => return,
         };
         if !queries.iter().any(|it| it.sorts_for_search) {
-            queries.into_iter().for_each(|it| it.sorts_for_search = !it.tables_read().is_empty());
+            for query in queries.into_iter().filter(|it| !it.tables_read().is_empty()) {
+                (query.sorts_for_search, query.search_warning) = (true, Some(warning.into()));
+            }
         }
     }
 

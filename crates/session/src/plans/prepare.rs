@@ -21,7 +21,7 @@ use cortex_planner::{
     query::LockStrength,
     query::locked_stream::OverLockedRows,
     query::parts::{BoundPart, BoundParts, has_writes_in_with},
-    query::streamed_search::StreamedSearches,
+    query::streamed_search::{SetSubqueries, StreamedSearches},
 };
 use cortex_session_api::{
     encode::rows::check_row_width,
@@ -351,20 +351,38 @@ fn bind_statement(
     };
     let mut binder = fresh_binder();
     let mut plan = bind_by_kind(env, &mut binder, (sql, statement), fast_path)?;
-    let rows = plan.query().and_then(|it| it.rows.as_ref());
+    let is_searched = |plan: &Plan| {
+        let rows = plan.query().and_then(|it| it.rows.as_ref());
+        rows.is_some_and(|it| it.plan.is_promising && it.plan.has_search)
+    };
+    if binder.set_subqueries == SetSubqueries::Found
+        && binder.search_warning().is_some()
+        && !is_searched(&plan)
+    {
+        let mut other = fresh_binder();
+        other.set_subqueries = SetSubqueries::Apart;
+        if let Ok(apart) = bind_by_kind(env, &mut other, (sql, statement), fast_path)
+            && (is_searched(&apart)
+                || other.search_warning().is_none()
+                || other.streamed_searches == StreamedSearches::Found)
+        {
+            (binder, plan) = (other, apart);
+        }
+    }
     if binder.streamed_searches == StreamedSearches::Found
-        && !rows.is_some_and(|it| it.plan.is_promising && it.plan.has_search)
+        && !is_searched(&plan)
         && !plan.query().is_some_and(QueryPlan::locks_rows)
     {
         let mut other = fresh_binder();
         other.streamed_searches = StreamedSearches::Apart;
+        other.set_subqueries = binder.set_subqueries;
         // The first plan is correct too.
         if let Ok(apart) = bind_by_kind(env, &mut other, (sql, statement), fast_path) {
             (binder, plan) = (other, apart);
         }
     }
-    if binder.n_sorted_searches > 0 || binder.streamed_searches == StreamedSearches::Found {
-        plan.mark_sorted_search();
+    if let Some(warning) = binder.search_warning() {
+        plan.mark_sorted_search(&warning);
     }
     if let (Plan::Query(plan), Statement::Query(query)) = (&mut plan, statement)
         && binder.routines.over_locked_rows == OverLockedRows::Joined

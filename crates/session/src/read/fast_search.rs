@@ -14,9 +14,11 @@ use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_planner::{
     bind::fast_search::{FastSearch, FurtherKey},
+    catalog::family::Family,
     operators::nearest::{self, Asked, Found, Nearest, Wanted},
     route,
 };
+use cortex_row_executor::search::Reached;
 use cortex_session_api::statement::{Execution, RowSource, RowsTag};
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardId, SqlType, TableDescriptor, ValueError,
@@ -27,7 +29,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    partition_search::find_in_partitions,
+    partition_search::{PartitionSearch, find_in_partitions},
     query::{cut_short, run_query},
 };
 use crate::{
@@ -79,14 +81,8 @@ pub(crate) async fn search_rows(
     let Some(search) = prepare(fast, parameters, &eval)? else { return Ok(None) };
     let found = match &fast.table.family {
         Some(family) => {
-            Box::pin(find_in_partitions(
-                &session.reads(),
-                (fast, family),
-                &search.wanted,
-                &eval,
-                asked,
-            ))
-            .await
+            let reads = session.reads();
+            Box::pin(find_in_family(&reads, (fast, family), &search.wanted, &eval, asked)).await
         }
         None => find(&session.reads(), fast, &search.wanted, asked).await,
     };
@@ -110,7 +106,7 @@ pub(crate) async fn search_rows(
     Ok(Some(output(fast, rows, (*offset, wanted.rows), &wanted.parameters, parameters, &eval)?))
 }
 
-pub(super) fn nearest_of(fast: &FastSearch) -> Nearest<'_> {
+fn nearest_of(fast: &FastSearch) -> Nearest<'_> {
     Nearest {
         index: fast.index,
         filter: fast.filter.as_ref(),
@@ -120,7 +116,7 @@ pub(super) fn nearest_of(fast: &FastSearch) -> Nearest<'_> {
     }
 }
 
-pub(super) fn search_context(
+fn search_context(
     reads: &Reads<'_>,
     skipped_columns: SkippedColumns,
     wanted: &Wanted,
@@ -141,6 +137,23 @@ async fn find(
     let effort = |shards: usize| reads.settings.search_effort(engine, shards);
     let skipped = SkippedColumns::ALL.except(fast.read.iter().copied());
     find_nearest(reads, (&fast.table.descriptor, skipped), nearest, wanted, &effort, asked).await
+}
+
+async fn find_in_family(
+    reads: &Reads<'_>,
+    (fast, family): (&FastSearch, &Family),
+    wanted: &Wanted,
+    eval: &EvalContext,
+    asked: &mut Vec<Asked>,
+) -> Result<Vec<Found>, PgError> {
+    let (context, mut reached) =
+        (search_context(reads, SkippedColumns::ALL, wanted), Reached::new());
+    for shard in &wanted.shards {
+        reached.insert(*shard, (reads.readers().get(*shard)?, context.clone()));
+    }
+    let (table, nearest, read) = (&*fast.table, nearest_of(fast), &fast.read[..]);
+    let search = PartitionSearch { table, family, nearest, wanted, read, reached: &reached };
+    Ok(find_in_partitions(search, (reads.settings, &reads.gateway.centroids), eval, asked).await?)
 }
 
 /// Sends the search to the replicas that the running statement reads from.

@@ -12,7 +12,7 @@ mod one_shard;
 
 pub(crate) mod partial;
 
-mod partition_search;
+pub(crate) mod partition_search;
 
 pub(crate) mod key_batch;
 

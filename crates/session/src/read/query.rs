@@ -88,13 +88,14 @@ impl QueryRun {
     ) -> Result<QueryRun, PgError> {
         let find = move |shard| shards.get(shard).ok();
         let context = StatementContext::new(Arc::new(find), base);
-        let statistics = gateway.statistics.clone();
+        let (statistics, monitoring) = (gateway.statistics.clone(), gateway.monitoring.clone());
         let context = context
             .with_statistics(Box::new(move |table| statistics.for_plan(table, now_micros())))
             .with_copies(copies)
             .without(left_out)
             .with_column_memory(settings.column_memory())
             .with_ranker(gateway.centroids.clone())
+            .reporting_sorts(Box::new(move |table| monitoring.note_sorted_search(table)))
             .with_effort(Arc::new(settings.search_efforts()));
         let context = Arc::new(context);
         let batch_rows = usize::try_from(settings.integer("cortex.batch_rows")).unwrap_or(8192);

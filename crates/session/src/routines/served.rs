@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// A waiting query holds a thread, so it counts as this many levels of nesting.
-const DEPTH_OF_QUERY: usize = 10;
+pub(crate) const DEPTH_OF_QUERY: usize = 10;
 
 type Request = (RoutineCall, Vec<Datum>, oneshot::Sender<Datum>);
 

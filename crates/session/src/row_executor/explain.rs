@@ -61,7 +61,9 @@ async fn scans_large_table(reads: &Reads<'_>, block: &Block) -> Result<bool, PgE
             n_max = WHOLE_TABLE_ROWS;
         }
         let mut n_rows = 0;
-        for shard in access.shards.iter().filter(|_| access.extent == Extent::Whole) {
+        // The values decide which members of a family are read.
+        let is_whole = access.extent == Extent::Whole && access.members.is_none();
+        for shard in access.shards.iter().filter(|_| is_whole) {
             let client = reads.readers().get(*shard)?;
             n_rows += client.storage_stats(access.table.storage).await?.rows;
         }

@@ -7,7 +7,8 @@ use cortex_cluster::Shards;
 use cortex_errors::PgError;
 use cortex_functions::{scalar, session::EvalContext};
 use cortex_planner::{
-    route::shards_for_scalar,
+    catalog::Table,
+    route::{partitions::members_for_scalar, shards_for_scalar},
     rows::{Lock, RowPlan},
 };
 use cortex_row_executor::{
@@ -15,14 +16,14 @@ use cortex_row_executor::{
     search::{Batch, Nearest, Reached},
 };
 use cortex_shard_api::{
-    Datum, LogIndex, ShardId, TableDescriptor,
+    Datum, LogIndex, ScalarExpr, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
-    row::apart::SkippedColumns,
 };
 
 use crate::{
     cross_shard::lookup::locate,
-    read::lock_requests::{TableLocks, lock_rows},
+    read::lock_requests::{by_shard, by_table, lock_rows},
+    routines::{self, served::DEPTH_OF_QUERY},
     session::{Session, environment::Environment},
 };
 
@@ -44,6 +45,8 @@ impl From<PgError> for Stop {
 
 pub(super) struct InGateway<'a> {
     session: &'a mut Session,
+    /// See `RowPlan::families`.
+    families: &'a [Arc<Table>],
     /// The reason for `Halt::Host`.
     error: Option<Box<PgError>>,
     /// The error of an attempt that has met a rekey. It stands if this one needs a second shard.
@@ -51,13 +54,22 @@ pub(super) struct InGateway<'a> {
     first_shard: Option<ShardId>,
 }
 
-impl InGateway<'_> {
-    pub fn new(session: &mut Session) -> InGateway<'_> {
-        InGateway::after(session, None)
+impl<'a> InGateway<'a> {
+    pub fn new(session: &'a mut Session, plan: &'a RowPlan) -> InGateway<'a> {
+        InGateway::after(session, plan, None)
     }
 
-    pub fn after(session: &mut Session, met_rekey: Option<PgError>) -> InGateway<'_> {
-        InGateway { session, error: None, met_rekey, first_shard: None }
+    pub fn after(
+        session: &'a mut Session,
+        plan: &'a RowPlan,
+        met_rekey: Option<PgError>,
+    ) -> InGateway<'a> {
+        InGateway { session, families: &plan.families, error: None, met_rekey, first_shard: None }
+    }
+
+    /// Compares addresses, because a statement can also read the same table with ONLY.
+    fn family_of(&self, table: &Arc<TableDescriptor>) -> Option<&'a Table> {
+        self.families.iter().map(|it| &**it).find(|it| Arc::ptr_eq(&it.descriptor, table))
     }
 
     pub fn readers(&self) -> &Shards {
@@ -95,21 +107,46 @@ impl Host for InGateway<'_> {
 
     async fn lock_rows(
         &mut self,
-        shard: ShardId,
+        _: ShardId,
         lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
-        self.lock_all(lock, [(shard, rows)].into()).await
+        lock_on_one_shard(self, lock, rows).await
     }
 
-    async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
-        let (table, skipped, strength) = (&lock.table, SkippedColumns::ALL, lock.strength);
-        let shards = Vec::from_iter(rows.into_iter().map(|(shard, rows)| {
-            let positions = Vec::from_iter(0..rows.len());
-            (shard, vec![TableLocks { table, skipped, rows, strength }], positions)
-        }));
-        let locked = lock_rows(self.session, shards, lock.wait).await;
-        Ok(locked.map_err(|error| self.refuse(error))?.into_iter().map(|it| it.1).collect())
+    async fn lock_all(
+        &mut self,
+        lock: &Lock,
+        rows: RowsToLock,
+    ) -> Result<Vec<(usize, LockedRow)>, Halt> {
+        let whole = self.family_of(&lock.table);
+        let storing = |key: &[u8]| whole.map_or((0, &lock.table), |it| it.storing_member(key));
+        let shards = by_shard(by_table(storing, rows), lock.strength);
+        lock_rows(self.session, shards, lock.wait).await.map_err(|error| self.refuse(error))
+    }
+
+    fn matching_members(
+        &self,
+        table: &Arc<TableDescriptor>,
+        filter: Option<&ScalarExpr>,
+        parameters: &[Datum],
+        eval: &EvalContext,
+    ) -> Result<Vec<usize>, Halt> {
+        let whole = self.family_of(table).ok_or(Halt::Invalid)?;
+        Ok(members_for_scalar(whole, filter, parameters, eval))
+    }
+
+    async fn evaluate(
+        &mut self,
+        expr: &ScalarExpr,
+        registers: &[Datum],
+        parameters: &[Datum],
+        eval: &EvalContext,
+    ) -> Result<Datum, Halt> {
+        self.session.routines.depth += DEPTH_OF_QUERY;
+        let value = routines::evaluate(self.session, expr, registers, parameters, eval).await;
+        self.session.routines.depth -= DEPTH_OF_QUERY;
+        value.map_err(|error| self.refuse(error))
     }
 
     fn searched_shards(&self, asked: &Nearest, eval: &EvalContext) -> Vec<ShardId> {
@@ -117,8 +154,9 @@ impl Host for InGateway<'_> {
     }
 
     async fn nearest(&mut self, asked: &Nearest, shards: Reached) -> Result<Batch, Halt> {
-        super::search::find(&self.session.settings, &self.session.gateway.centroids, asked, shards)
-            .await
+        let (whole, eval) = (self.family_of(&asked.table), self.session.eval_context());
+        let Session { settings, gateway, .. } = &*self.session;
+        super::search::find((settings, &gateway.centroids), &eval, (asked, whole), shards).await
     }
 
     async fn locate(
@@ -131,6 +169,18 @@ impl Host for InGateway<'_> {
         let located = locate(&self.session.reads(), table, index, keys).await;
         located.map_err(|error| self.refuse(error))
     }
+}
+
+/// Implements `Host::lock_rows` with `Host::lock_all`.
+pub(super) async fn lock_on_one_shard(
+    host: &mut dyn Host,
+    lock: &Lock,
+    rows: Vec<(Key, LogIndex)>,
+) -> Result<Vec<LockedRow>, Halt> {
+    let rows = rows.into_iter().enumerate().map(|(at, (key, version))| (at, key, version));
+    let mut outcomes = host.lock_all(lock, rows.collect()).await?;
+    outcomes.sort_by_key(|it| it.0);
+    Ok(outcomes.into_iter().map(|it| it.1).collect())
 }
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.

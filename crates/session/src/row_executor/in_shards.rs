@@ -111,7 +111,8 @@ pub(super) async fn run_in_shards(
     if !is_merged {
         return Ok(Some(rows));
     }
-    match Run::new(&mut InGateway::new(session), statement, options).merge(block, rows).await {
+    match Run::new(&mut InGateway::new(session, plan), statement, options).merge(block, rows).await
+    {
         Err(Halt::TooLarge) => Err(Stop::TooLarge),
         // The ordinary run reports an error.
         merged => Ok(merged.ok()),
@@ -127,7 +128,7 @@ pub(super) async fn first_shards(
 ) -> Option<Vec<ShardId>> {
     let statement = row_statement(&session.environment(), plan, parameters).ok()?;
     let options = Options { copies_on, ..Options::default() };
-    Run::new(&mut InGateway::new(session), statement, options).first_shards(block).await
+    Run::new(&mut InGateway::new(session, plan), statement, options).first_shards(block).await
 }
 
 /// True if the statement may read the plan's reference tables from the copies on a shard.

@@ -161,7 +161,7 @@ pub(crate) async fn key_ranges(
 ) -> Option<BTreeMap<ShardId, Vec<(Key, Key)>>> {
     let plan = &query.rows.as_ref().filter(|_| !query.has_effects())?.plan;
     let statement = row_statement(&session.environment(), plan, parameters).ok()?;
-    Run::new(&mut InGateway::new(session), statement, Options::default())
+    Run::new(&mut InGateway::new(session, plan), statement, Options::default())
         .key_ranges(plan.variants.first()?)
         .await
 }
@@ -206,9 +206,11 @@ fn can_avoid_shard(settings: &Settings, plan: &RowPlan) -> bool {
         })
 }
 
-/// True if the plan has lookups in other processes, and nothing shows that it reads ahead.
+/// True if the plan has lookups in other processes, and nothing shows that it reads ahead. Each
+/// round would repeat the calls of users' functions.
 fn needs_rounds(session: &Session, plan: &RowPlan) -> bool {
     (plan.tables.len() > 1 || plan.tables.iter().any(|it| !it.shard_key().is_empty()))
+        && !plan.has_calls
         && session.observed.is_none()
         && !session.gateway.is_delegate
         && session.gateway.store.cluster().has_shard_processes()
@@ -253,7 +255,7 @@ async fn run_variant(
         // Other readers check their replica when they open a snapshot, and a search cannot open
         // one.
         statement.base.opens_lazily = session.readers.is_none() && !plan.has_search;
-        let mut host = InGateway::after(session, met_rekey.clone());
+        let mut host = InGateway::after(session, plan, met_rekey.clone());
         let (rows, counts) = if has_rounds && options.opens_snapshots && met_rekey.is_none() {
             let rows = run_in_rounds(&mut host, statement, (block, plan.has_effects), options);
             (Box::pin(rows).await, StepCounts::new())

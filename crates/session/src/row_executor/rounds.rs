@@ -18,7 +18,7 @@ use cortex_row_executor::{
     search::{Batch, Nearest, Reached},
 };
 use cortex_shard_api::{
-    LogIndex, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
+    Datum, LogIndex, Oid, ScalarExpr, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
         Access, Counted, GetRequest, Key, LockedRow, RequestContext, Row, SCAN_BYTES_MAX,
         ScanRowsRequest, ShardClient, StoredRow,
@@ -28,7 +28,7 @@ use futures::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::Fut
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::host::InGateway;
+use super::host::{InGateway, lock_on_one_shard};
 
 /// Each round repeats the work of the earlier ones, so DataFusion runs a deeper plan.
 const ROUNDS_MAX: usize = 64;
@@ -65,7 +65,7 @@ struct Rounds<'h, 's> {
     cache: Arc<Mutex<Cache>>,
     located: BTreeMap<(Oid, usize), Located>,
     /// All lock requests with their outcomes. Each round makes the same requests in the same order.
-    locked: Vec<(RowsToLock, Vec<LockedRow>)>,
+    locked: Vec<(RowsToLock, Vec<(usize, LockedRow)>)>,
     /// The lock requests of this round.
     n_locks: usize,
     /// The same for vector searches.
@@ -157,14 +157,18 @@ impl Host for Rounds<'_, '_> {
 
     async fn lock_rows(
         &mut self,
-        shard: ShardId,
+        _: ShardId,
         lock: &Lock,
         rows: Vec<(Key, LogIndex)>,
     ) -> Result<Vec<LockedRow>, Halt> {
-        self.lock_all(lock, [(shard, rows)].into()).await
+        lock_on_one_shard(self, lock, rows).await
     }
 
-    async fn lock_all(&mut self, lock: &Lock, rows: RowsToLock) -> Result<Vec<LockedRow>, Halt> {
+    async fn lock_all(
+        &mut self,
+        lock: &Lock,
+        rows: RowsToLock,
+    ) -> Result<Vec<(usize, LockedRow)>, Halt> {
         if self.has_guessed() {
             return Err(Halt::Invalid);
         }
@@ -175,6 +179,16 @@ impl Host for Rounds<'_, '_> {
         }
         self.n_locks += 1;
         Ok(self.locked[self.n_locks - 1].1.clone())
+    }
+
+    fn matching_members(
+        &self,
+        table: &Arc<TableDescriptor>,
+        filter: Option<&ScalarExpr>,
+        parameters: &[Datum],
+        eval: &EvalContext,
+    ) -> Result<Vec<usize>, Halt> {
+        self.host.matching_members(table, filter, parameters, eval)
     }
 
     fn searched_shards(&self, asked: &Nearest, eval: &EvalContext) -> Vec<ShardId> {

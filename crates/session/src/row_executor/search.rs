@@ -1,6 +1,10 @@
 //! Runs the vector searches of the row executor.
 
-use cortex_planner::operators::nearest::{self, Found, Wanted};
+use cortex_functions::session::EvalContext;
+use cortex_planner::{
+    catalog::Table,
+    operators::nearest::{self, Found, Wanted},
+};
 use cortex_row_executor::{
     Halt,
     search::{Batch, Nearest, Reached},
@@ -11,14 +15,20 @@ use cortex_shard_api::{
     vector::{NearestRequest, VectorEngine},
 };
 
-use crate::{read::centroids::SharedCentroids, settings::Settings};
+use crate::{
+    read::{
+        centroids::SharedCentroids,
+        partition_search::{PartitionSearch, find_in_partitions},
+    },
+    settings::Settings,
+};
 
 /// Implements `Host::nearest`. DataFusion handles invalid vectors, rows without a vector, and
-/// searches that are cut short.
+/// searches that are cut short. `whole` is the table with its partitions, if it has any.
 pub(super) async fn find(
-    settings: &Settings,
-    centroids: &SharedCentroids,
-    asked: &Nearest,
+    (settings, centroids): (&Settings, &SharedCentroids),
+    eval: &EvalContext,
+    (asked, whole): (&Nearest, Option<&Table>),
     reached: Reached,
 ) -> Result<Batch, Halt> {
     let (table, index) = (&asked.table, asked.search.index);
@@ -29,28 +39,32 @@ pub(super) async fn find(
         distance_max: asked.distance_max,
         shards: reached.keys().copied().collect(),
     }];
-    let search = nearest::Nearest {
+    let nearest = nearest::Nearest {
         index,
         filter: asked.search.filter.as_ref(),
         with_ties: true,
         may_lack_vector: asked.distance_max.is_none(),
         key_header: row_key_header(table),
     };
-    let effort = |shards| settings.search_effort(VectorEngine::of(table, index), shards);
-    let ask = |shard, search| {
-        let (client, context) = reached[&shard].clone();
-        async move { client.nearest(NearestRequest { context, table: table.clone(), search }).await }
-    };
     let mut requests = Vec::new();
-    let found = nearest::find_ranked(
-        search,
-        &wanted,
-        Some((centroids, table)),
-        &effort,
-        ask,
-        &mut requests,
-    );
-    match found.await.map(|mut it| it.pop()) {
+    let found = match whole.and_then(|it| Some((it, it.family.as_deref()?))) {
+        Some((table, family)) => {
+            let (wanted, read, reached) = (&wanted[0], &asked.columns[..], &reached);
+            let search = PartitionSearch { table, family, nearest, wanted, read, reached };
+            Box::pin(find_in_partitions(search, (settings, centroids), eval, &mut requests)).await
+        }
+        None => {
+            let effort = |shards| settings.search_effort(VectorEngine::of(table, index), shards);
+            let ask = |shard, search| {
+                let (client, context) = reached[&shard].clone();
+                let request = NearestRequest { context, table: table.clone(), search };
+                async move { client.nearest(request).await }
+            };
+            let ranker = Some((centroids as _, &**table));
+            nearest::find_ranked(nearest, &wanted, ranker, &effort, ask, &mut requests).await
+        }
+    };
+    match found.map(|mut it| it.pop()) {
         Ok(Some(Found::Rows(rows))) => Ok(Batch {
             rows,
             has_scanned: requests.iter().any(|it| it.statistics.strategy == "all rows"),

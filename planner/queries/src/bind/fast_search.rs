@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, SqlType, client::Arbiter, vector::SearchedPartition};
+use cortex_shard_api::{ScalarExpr, SqlType};
 use sqlparser::ast::Query;
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     search::{FirstKey, Search, TableRows, needs_ties, over_found},
 };
 use crate::{
-    catalog::{Table, family::Member},
+    catalog::Table,
     query::select::{SortTarget, StageSort},
 };
 
@@ -50,21 +50,6 @@ pub struct FastSearch {
 }
 
 impl FastSearch {
-    /// Returns the search in one member of the table's family.
-    pub fn in_member(&self, member: &Member) -> Option<SearchedPartition> {
-        let Arbiter::Index(index) = member.own_index(&self.table, Arbiter::Index(self.index))?
-        else {
-            return None;
-        };
-        let filter = self.filter.as_ref().map(|it| member.own_expr(it));
-        Some(SearchedPartition {
-            table: member.table.descriptor.clone(),
-            index,
-            filter,
-            ranked: None,
-        })
-    }
-
     /// True if the search must return all rows that tie with the last one.
     pub fn needs_ties(&self) -> bool {
         let columns = self.further_keys.iter().map(|key| match key.expr {
@@ -137,10 +122,8 @@ impl Binder<'_> {
         let projection = exprs.iter().map(|expr| over_row(expr)).collect::<Option<Vec<_>>>()?;
         let columns = items.iter().map(|item| output(&item.expr, item.name.clone())).collect();
         let Search { index, vector, filter, parameters, distance_max, radius, .. } = search;
-        if let Some(family) = &table.family {
-            let is_indexed = |it: &Member| it.own_index(&table, Arbiter::Index(index)).is_some();
-            let reads_oid = table.table_oid_position().is_some_and(|it| read.contains(&it));
-            (table.is_partitioned() && !reads_oid && family.leaves().all(is_indexed))
+        if let Some(table_oid) = table.table_oid_position() {
+            (table.has_index_in_all_partitions(index) && !read.contains(&table_oid))
                 .then_some(())?;
         }
         self.routines.result_collations = items.iter().map(|it| it.expr.collation()).collect();

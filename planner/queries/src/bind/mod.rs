@@ -191,9 +191,11 @@ pub struct Binder<'a> {
     /// True if vector indexes may be used. Otherwise ORDER BY distance LIMIT k sorts all matching
     /// rows.
     pub uses_vector_indexes: bool,
-    /// The searches that sort their rows if DataFusion runs the statement.
-    #[doc(hidden)]
-    pub n_sorted_searches: usize,
+    /// The searches that sort their rows if DataFusion runs the statement, each with the cause if
+    /// that is in its own clauses.
+    pub(crate) sorted_searches: Vec<Option<String>>,
+    /// True if a condition, an aggregate or a window selects rows by the distance of an index.
+    pub(crate) selects_by_distance: bool,
     /// Counts the vector searches, and the references to WITH queries that have one.
     pub(crate) n_searches: usize,
     /// True once the statement needs the statistics of a BM25 index.
@@ -204,6 +206,8 @@ pub struct Binder<'a> {
     pub records_shapes: bool,
     #[doc(hidden)]
     pub streamed_searches: crate::query::streamed_search::StreamedSearches,
+    #[doc(hidden)]
+    pub set_subqueries: crate::query::streamed_search::SetSubqueries,
     /// The shapes of subqueries in FROM, by relation instance.
     pub(crate) shapes: HashMap<usize, Arc<crate::rows::Shape>>,
     /// By `ColumnRef::instance`.
@@ -257,12 +261,14 @@ impl<'a> Binder<'a> {
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,
-            n_sorted_searches: 0,
+            sorted_searches: Vec::new(),
+            selects_by_distance: false,
             n_searches: 0,
             ranks_text: false,
             allows_views: true,
             records_shapes: false,
             streamed_searches: Default::default(),
+            set_subqueries: Default::default(),
             shapes: HashMap::new(),
             sources: HashMap::new(),
             equal_subqueries: Default::default(),

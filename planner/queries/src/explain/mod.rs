@@ -172,11 +172,13 @@ impl Explain {
         has(&self.root)
     }
 
-    /// Notes that a sort has replaced a vector search.
+    /// Notes that a sort has replaced a vector search. Without a warning from the binder, the search
+    /// has given up its index while it ran.
     #[doc(hidden)]
-    pub fn warn_of_sort(&mut self) {
-        let warning = "the vector index cannot provide these rows, so all matching rows are sorted";
-        self.root.details.push(("warning", warning.to_owned()));
+    pub fn warn_of_sort(&mut self, warning: Option<&str>) {
+        let warning =
+            warning.map_or_else(crate::query::sorted_search::fallback_warning, str::to_owned);
+        self.root.details.push(("warning", warning));
     }
 
     fn details_of_searches(&mut self, index: &str) -> Vec<&mut Vec<(&'static str, String)>> {

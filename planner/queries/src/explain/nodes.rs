@@ -47,6 +47,7 @@ use crate::{
         table::ScanNote,
         vector_top_k::VectorTopKExec,
     },
+    query::sorted_search::fallback_warning,
     route::Path,
 };
 
@@ -203,7 +204,7 @@ fn vector_search(vectors: &VectorTopKExec, counted: MetricsSource<'_>, names: &N
         children.push(Node {
             name: "SortedInstead".to_owned(),
             node_type: "Result",
-            details: vec![("queries", n_sorted.to_string())],
+            details: vec![("queries", n_sorted.to_string()), ("warning", fallback_warning())],
             children: vec![build(&vectors.exact(), counted, names)],
             ..Node::default()
         });

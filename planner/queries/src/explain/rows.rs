@@ -136,8 +136,10 @@ impl Tree<'_> {
             Source::Table(access) => {
                 let shards = self.first.filter(|(first, _)| *first == step.registers.start);
                 let mut read = table(access, shards.map(|(_, shards)| shards));
-                let n_read = |counts: &StepCounts| counts.get(&step.registers.start).copied();
-                let rows = self.counts.map(|counts| n_read(counts).unwrap_or_default());
+                let members = access.members.iter().flat_map(|it| it.reads.values());
+                let steps = members.map(|it| &it.step).chain([step]);
+                let rows = (self.counts)
+                    .map(|counts| steps.filter_map(|it| counts.get(&it.registers.start)).sum());
                 read.actual = rows.map(|rows| Actual { rows, time: None, bytes: None });
                 self.add_subqueries(&mut read, access.paths.iter().flat_map(Path::exprs));
                 self.add_subqueries(&mut read, access.search.iter().map(|it| &it.vector));

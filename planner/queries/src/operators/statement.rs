@@ -18,7 +18,7 @@ use std::{
 
 use async_trait::async_trait;
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
+    LogIndex, Oid, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{RequestContext, ShardClient},
     vector::{SearchEffort, VectorEngine},
 };
@@ -94,6 +94,8 @@ pub struct StatementContext {
     /// The effort of vector index searches.
     effort: Arc<Effort>,
     pub(super) ranker: Option<Arc<dyn Ranker>>,
+    /// Learns the table of each search that sorts instead.
+    pub(super) on_sort: Option<Box<dyn Fn(Oid) + Send + Sync>>,
     /// Rows found and requested by each search that stopped at a limit that the user set.
     cut_short: Mutex<Vec<(usize, usize)>>,
     /// The results of earlier parts, in a statement with writes in WITH.
@@ -133,6 +135,7 @@ impl StatementContext {
             column_memory: None,
             effort: Arc::new(|_, _| SearchEffort::default()),
             ranker: None,
+            on_sort: None,
             cut_short: Mutex::default(),
             part_rows: std::sync::OnceLock::new(),
         }
@@ -146,6 +149,11 @@ impl StatementContext {
     #[doc(hidden)]
     pub fn with_ranker(self, ranker: Arc<dyn Ranker>) -> StatementContext {
         StatementContext { ranker: Some(ranker), ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn reporting_sorts(self, report: Box<dyn Fn(Oid) + Send + Sync>) -> StatementContext {
+        StatementContext { on_sort: Some(report), ..self }
     }
 
     /// Sets the bytes that shards may use for the column cache. 0 disables the cache.

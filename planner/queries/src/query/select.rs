@@ -187,6 +187,9 @@ impl Binder<'_> {
         let clauses = self.bind_clauses(select, order_by, identity);
         self.equal_subqueries = around;
         let mut clauses = clauses?;
+        let is_first_of_each = matches!(clauses.distinct, StageDistinct::On(_));
+        let keys = if is_first_of_each { &clauses.order_by[..] } else { &[] };
+        self.note_selection_by_distance(&clauses.scope, &clauses.selected, (&clauses.items, keys));
         let shape = self.shape_of_from(&select.from, &clauses.scope, None);
         let shape = shape.and_then(|from| clauses.shape(from, self));
         // Then follow SQL's evaluation order. Each step replaces what it computed by columns, so

@@ -1,18 +1,23 @@
 //! Recognizes a search that sorts its rows although their table has a vector index, for EXPLAIN and
 //! `cortex.problems`. Each relation says which of its columns come from such a table.
 
-use cortex_shard_api::{Datum, SqlType, expr::columns_of};
+use std::sync::Arc;
+
+use cortex_shard_api::{Datum, SqlType, descriptor::IndexState, expr::columns_of};
 
 use super::{
     search_below::equality,
     select::{Item, Stage, StageSort, sorted},
+    streamed_search::StreamedSearches,
 };
 use crate::{
     bind::{
         Binder, Scope, TypedExpr,
         calls::uncast,
+        search::operator,
         typed::{ColumnRef, Kind, SubqueryKind},
     },
+    catalog::Table,
     rows::shape::is_shallow,
 };
 
@@ -21,6 +26,8 @@ const SOURCES_MAX: usize = 4;
 
 /// A sort of at most this many rows is too cheap for a warning.
 const FEW_ROWS: i64 = 1_000;
+
+const SORTS: &str = "the vector index cannot provide these rows, so all matching rows are sorted";
 
 /// How a relation derives from tables with a vector index.
 #[derive(Clone, Debug, Default)]
@@ -114,9 +121,67 @@ impl Binder<'_> {
     /// Counts a stage with a LIMIT that orders its rows by the distance of a vector index.
     pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool) {
         if self.is_by_distance(stage) {
-            self.n_sorted_searches += usize::from(!has_index && !stage.sources.has_search);
+            if !has_index && !stage.sources.has_search {
+                self.sorted_searches.push(self.cause_of_sort(stage));
+            }
             self.n_searches += 1;
         }
+    }
+
+    /// Notes a radius, a least distance, or an order of all rows by distance in an aggregate, a window
+    /// or the keys of DISTINCT ON.
+    pub(super) fn note_selection_by_distance(
+        &mut self,
+        scope: &Scope,
+        selected: &[TypedExpr],
+        (items, first_of_each): (&[Item], &[StageSort]),
+    ) {
+        let has_distance = |expr: &TypedExpr| {
+            self.sources_of(expr, None).iter().any(|it| it.any(&mut is_distance))
+        };
+        let mut selects = |expr: &TypedExpr| match &expr.kind {
+            Kind::Aggregate(it) => {
+                has_distance(expr) || it.order_by.first().is_some_and(|key| has_distance(&key.expr))
+            }
+            Kind::Window(it) => it.order_by.first().is_some_and(|key| has_distance(&key.expr)),
+            _ => false,
+        };
+        let keys = first_of_each.iter().map(|it| sorted(items, it));
+        let mut items = items.iter().map(|it| &it.expr).filter(|it| is_shallow(it));
+        let is_found = selected.iter().chain(keys).filter(|it| is_shallow(it)).any(has_distance)
+            || items.any(|it| it.any(&mut selects));
+        self.selects_by_distance |= is_found && !self.has_key_condition(scope, selected);
+    }
+
+    /// Returns the warning for a statement that DataFusion would run without its vector index.
+    #[doc(hidden)]
+    pub fn search_warning(&self) -> Option<String> {
+        if let Some(cause) = self.sorted_searches.iter().flatten().next() {
+            return Some(format!("{SORTS}: {cause}"));
+        }
+        if !self.sorted_searches.is_empty() || self.streamed_searches == StreamedSearches::Found {
+            return Some(format!(
+                "{SORTS}: a grouping, DISTINCT, set operation, window, lock, outer join, volatile \
+                 or set-returning function comes before the LIMIT, the LIMIT has WITH TIES, or \
+                 ORDER BY is in another query"
+            ));
+        }
+        let warning = "the query has no ORDER BY distance with a LIMIT, so it compares all \
+                       matching rows without the vector index";
+        (self.selects_by_distance && self.n_searches == 0).then(|| warning.to_owned())
+    }
+
+    fn cause_of_sort(&self, stage: &Stage) -> Option<String> {
+        let first = stage.order_by.first()?;
+        let keys = self.sources_of_columns([sorted(&stage.items, first)].into_iter(), Some(stage));
+        let (_, key) = keys.columns.iter().find(|it| it.1.any(&mut is_distance))?;
+        let mut table = None;
+        key.any(&mut |part| {
+            table = indexed_table(part).cloned();
+            table.is_some()
+        });
+        let table = table?;
+        cause_in_table(&table, key, first.ascending && !first.nulls_first)
     }
 
     fn is_by_distance(&self, stage: &Stage) -> bool {
@@ -167,17 +232,59 @@ impl Binder<'_> {
     }
 }
 
+/// Returns the warning for a search that has given up its index while it ran.
+pub(crate) fn fallback_warning() -> String {
+    format!(
+        "{SORTS}: the query vector is NULL, the result needs rows without a vector, or the search \
+         or its joins read too many rows"
+    )
+}
+
+/// Returns why no index of the table provides the order of `key`.
+fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<String> {
+    let name = &table.descriptor.name;
+    let indexes = table.descriptor.indexes.iter().enumerate();
+    let indexes = Vec::from_iter(indexes.filter_map(|(at, it)| Some((at, it, it.vector()?))));
+    let mut fitting = indexes.iter().filter(|(.., spec)| {
+        matches!(&key.kind, Kind::Call { call, .. } if Some(&call.signature) == operator(spec).as_ref())
+    });
+    let Some((at, index, spec)) = fitting.next().filter(|_| is_ascending) else {
+        let orders = indexes.iter().map(|(_, index, spec)| {
+            format!("index {} needs a plain ascending {}", index.name, spec.metric.operator())
+        });
+        return Some(format!("{} as the first sort key", Vec::from_iter(orders).join(", and ")));
+    };
+    let index_name = &index.name;
+    Some(if table.family.is_some() && !table.is_partitioned() {
+        format!("table {name} has children; search each table with ONLY")
+    } else if index.state != IndexState::Public
+        || table.family.is_some() && !table.has_index_in_all_partitions(*at)
+    {
+        format!("index {index_name} is not valid")
+    } else if spec.predicate.is_some() && fitting.all(|it| it.2.predicate.is_some()) {
+        format!("index {index_name} is partial; check that WHERE repeats its predicate")
+    } else if table.unique_key().is_empty() {
+        format!("table {name} has no primary key, which joins, subqueries and locks need")
+    } else {
+        return None;
+    })
+}
+
+/// Returns the table of a column that a vector index reads.
+fn indexed_table(expr: &TypedExpr) -> Option<&Arc<Table>> {
+    let Kind::Column { column, level: 0 } = &expr.kind else { return None };
+    column.table.as_ref().filter(|table| {
+        let mut vectors = table.descriptor.indexes.iter().filter_map(|it| it.vector());
+        vectors.any(|it| columns_of(&it.vector).contains(&column.position))
+    })
+}
+
 /// True for any measure between an indexed vector and another vector.
 fn is_distance(expr: &TypedExpr) -> bool {
     let Kind::Call { args, .. } = &expr.kind else { return false };
     let [left, right] = &args[..] else { return false };
     let is_vector = |it: &TypedExpr| it.ty.ty.is_vector() || it.ty.ty == SqlType::Bit;
-    let mut is_indexed = |part: &TypedExpr| {
-        let Kind::Column { column, level: 0 } = &part.kind else { return false };
-        let indexes = column.table.iter().flat_map(|it| &it.descriptor.indexes);
-        let mut vectors = indexes.filter_map(|it| it.vector());
-        vectors.any(|it| columns_of(&it.vector).contains(&column.position))
-    };
+    let mut is_indexed = |part: &TypedExpr| indexed_table(part).is_some();
     expr.ty.ty == SqlType::Float8
         && args.iter().all(is_vector)
         && left.any(&mut is_indexed) != right.any(&mut is_indexed)

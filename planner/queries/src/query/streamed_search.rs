@@ -16,8 +16,11 @@ use super::{
 };
 use crate::{
     PlanError,
-    bind::{Binder, TypedExpr, typed::Kind},
-    operators::vector_top_k::VectorTopK,
+    bind::{
+        Binder, TypedExpr,
+        typed::{Kind, SubqueryExpr},
+    },
+    operators::{tables_read, vector_top_k::VectorTopK},
     rows::Shape,
 };
 
@@ -25,6 +28,19 @@ use crate::{
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StreamedSearches {
+    #[default]
+    None,
+    /// The statement has one.
+    Found,
+    /// Each becomes a subplan.
+    Apart,
+}
+
+/// The treatment of uncorrelated subqueries over set-returning functions, as in `IN (SELECT f())`.
+/// Neither kind of search can contain them, but both can use their results.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SetSubqueries {
     #[default]
     None,
     /// The statement has one.
@@ -79,6 +95,20 @@ fn computes_outer_value(shape: &Shape) -> bool {
 }
 
 impl Binder<'_> {
+    /// Notes a subquery for `SetSubqueries`. Returns true if it must become a subplan.
+    pub(super) fn is_set_apart(&mut self, subquery: &SubqueryExpr) -> bool {
+        let has_set = |shape: &Arc<Shape>| shape.items.iter().any(TypedExpr::has_set);
+        // The rows of a table could be too many for one array.
+        let is_set = subquery.shape.as_ref().is_none_or(has_set)
+            && subquery.outer.is_empty()
+            && subquery.plan.all_out_ref_exprs().is_empty()
+            && tables_read(&subquery.plan).is_empty();
+        if is_set && self.set_subqueries == SetSubqueries::None {
+            self.set_subqueries = SetSubqueries::Found;
+        }
+        is_set && self.set_subqueries == SetSubqueries::Apart
+    }
+
     /// Notes a subquery that is such a search, or replaces it.
     pub(super) fn search_apart(&mut self, rows: Relational) -> Result<Relational, PlanError> {
         let limited = rows.shape.as_ref().filter(|it| it.limit.is_some() && it.may_search());
@@ -100,7 +130,7 @@ impl Binder<'_> {
             if locks {
                 return Ok(rows);
             }
-            self.n_sorted_searches = self.n_sorted_searches.saturating_sub(1);
+            self.sorted_searches.pop();
             return self.rows_of_subplan(rows, arguments, true);
         }
         self.streamed_searches = StreamedSearches::Found;

@@ -256,6 +256,17 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         if matches!(&expr.kind, Kind::Subquery(it) if self.needs_subplan(&it.plan, clause)) {
             self.subplans_in(&mut expr)?;
+        } else if let Kind::Subquery(subquery) = &expr.kind
+            && self.is_set_apart(subquery)
+            && let Some(mut call) = self.call_of(subquery, expr.ty)?
+        {
+            // The subquery has no effects, so its one result is a constant of the statement.
+            let value = match &mut call.kind {
+                Kind::Quantified { array, .. } => array,
+                _ => &mut call,
+            };
+            change_call(value, |it| it.is_volatile = it.args.len() > 1);
+            expr = call.with_collation(expr.collation()).at(expr.position);
         }
         Ok(expr)
     }

@@ -2,6 +2,7 @@
 //! it.
 
 mod cost;
+mod members;
 mod search;
 
 use std::{
@@ -11,7 +12,10 @@ use std::{
 
 use cortex_functions::{
     registry::compared_with_any,
-    scalar::{children, children_mut, columns_of, is_volatile, repeated::is_again, runs_in_shard},
+    scalar::{
+        calls_routine, children, children_mut, columns_of, is_volatile, repeated::is_again,
+        runs_in_shard,
+    },
 };
 use cortex_row_executor::operators::Combined;
 use cortex_shard_api::{ScalarExpr, key::KeyOrder};
@@ -83,7 +87,9 @@ pub(super) fn plan(
         constants: planner.constants,
         expressions: resolved.expressions,
         tables: resolved.tables,
+        families: resolved.families,
         has_effects: resolved.has_effects,
+        has_calls: resolved.has_calls,
         is_promising,
         is_one_lookup,
         wants_statistics,
@@ -102,6 +108,12 @@ fn count_reads(mut pending: Vec<&ScalarExpr>) -> BTreeMap<usize, usize> {
         }
     }
     counts
+}
+
+fn is_constant(expr: &ScalarExpr) -> bool {
+    !matches!(expr, ScalarExpr::Column { .. })
+        && !is_again(expr)
+        && children(expr).into_iter().all(is_constant)
 }
 
 /// True if a shard can evaluate an expression whose constants the gateway has computed.
@@ -134,6 +146,8 @@ struct Planner {
     read: BTreeMap<usize, usize>,
     n_registers: usize,
     constants: Vec<(usize, ScalarExpr)>,
+    /// The results of `extract_calls`, each with its register.
+    calls: Vec<(usize, ScalarExpr)>,
     /// True if an ordered scan under a LIMIT wins against any other access.
     prefers_order: bool,
     /// True if such a scan has lost against a condition that may turn out to be unselective.
@@ -335,7 +349,8 @@ impl Planner {
         };
         let inputs = |expr: &ScalarExpr| self.subqueries.inputs(expr).into_iter();
         let is_value = |expr: &ScalarExpr| !inputs(expr).any(|it| join.is_open(it));
-        let may_order = is_first && outer_on.is_none() && select.groups.is_none();
+        let may_order =
+            is_first && outer_on.is_none() && select.groups.is_none() && relation.family.is_none();
         let table = Table {
             table,
             registers: relation.registers.clone(),
@@ -358,8 +373,10 @@ impl Planner {
         let relation = &join.select.relations[choice.relation];
         let registers = relation.registers.clone();
         join.open.retain(|position| *position != choice.relation);
-        let answered = choice.candidate.as_ref().map(Candidate::answered_terms).unwrap_or_default();
-        let searched = choice.candidate.as_ref().map(Candidate::searched_terms).unwrap_or_default();
+        // Each member of a family has a candidate of its own.
+        let exact = choice.candidate.as_ref().filter(|_| relation.family.is_none());
+        let answered = exact.map(Candidate::answered_terms).unwrap_or_default();
+        let searched = exact.map(Candidate::searched_terms).unwrap_or_default();
         let source = match &relation.rows {
             Rows::Query(nested) => Source::Query {
                 block: Box::new(join.blocks.remove(&choice.relation)?),
@@ -388,6 +405,7 @@ impl Planner {
                     extent,
                     paths,
                     search: None,
+                    members: self.members(join, relation).map(Box::new),
                 })
             }
         };
@@ -432,7 +450,7 @@ impl Planner {
         self.conditions(ready.into_iter(), searched)
     }
 
-    /// Returns the terms, those with subqueries last.
+    /// Returns the terms, those with subqueries and calls last.
     fn conditions<'e>(
         &mut self,
         terms: impl Iterator<Item = (usize, &'e ScalarExpr)>,
@@ -441,7 +459,7 @@ impl Planner {
         let expr =
             |(number, term)| Expr { is_searched: searched.contains(&number), ..self.expr(term) };
         let mut terms: Vec<Expr> = terms.map(expr).collect();
-        terms.sort_by_key(|term| !term.subqueries.is_empty());
+        terms.sort_by_key(|term| (term.calls_routine, !term.subqueries.is_empty()));
         terms
     }
 
@@ -504,9 +522,45 @@ impl Planner {
     }
 
     fn expr(&mut self, scalar: &ScalarExpr) -> Expr {
-        let registers = columns_of(scalar).into_iter();
-        let subqueries = registers.filter_map(|register| self.subquery(register)).collect();
         let mut scalar = scalar.clone();
+        if calls_routine(&scalar) {
+            self.extract_calls(&mut scalar);
+        }
+        self.expr_in_place(scalar)
+    }
+
+    /// Turns calls of users' functions without columns into subqueries, which run once and only if
+    /// a row needs them. A call in a branch stays there.
+    fn extract_calls(&mut self, expr: &mut ScalarExpr) {
+        if !calls_routine(expr) {
+            return;
+        }
+        if !is_constant(expr) {
+            if !matches!(expr, ScalarExpr::Case { .. } | ScalarExpr::Coalesce { .. }) {
+                children_mut(expr).into_iter().for_each(|child| self.extract_calls(child));
+            }
+            return;
+        }
+        let known = self.calls.iter().find(|it| it.1.is_same(expr)).map(|it| it.0);
+        let register = known.unwrap_or_else(|| {
+            let register = self.n_registers;
+            self.n_registers += 1;
+            self.calls.push((register, expr.clone()));
+            register
+        });
+        if !self.planned.contains_key(&register) {
+            let outputs = Outputs::Computed(vec![self.expr_in_place(expr.clone())]);
+            let block = Block { outputs, ..self.block(&Select::default()) };
+            let (result, is_correlated) = (SubqueryResult::Scalar, false);
+            self.planned
+                .insert(register, Arc::new(Subquery { register, result, block, is_correlated }));
+        }
+        *expr = ScalarExpr::Column { position: register, ty: expr.ty() };
+    }
+
+    fn expr_in_place(&mut self, mut scalar: ScalarExpr) -> Expr {
+        let registers = columns_of(&scalar).into_iter();
+        let subqueries = registers.filter_map(|register| self.subquery(register)).collect();
         self.extract_constants(&mut scalar);
         let (mut n_nodes, mut arrays, mut pending) = (0, Vec::new(), vec![&scalar]);
         while let Some(node) = pending.pop() {
@@ -518,7 +572,8 @@ impl Planner {
             }
             pending.extend(children(node));
         }
-        Expr { scalar, subqueries, n_nodes, arrays, is_searched: false }
+        let calls_routine = calls_routine(&scalar);
+        Expr { scalar, subqueries, n_nodes, arrays, is_searched: false, calls_routine }
     }
 
     fn subquery(&mut self, register: usize) -> Option<Arc<Subquery>> {
@@ -534,15 +589,10 @@ impl Planner {
     /// Moves computations without columns into registers. As in PostgreSQL, their errors then occur
     /// even if no row matches.
     fn extract_constants(&mut self, expr: &mut ScalarExpr) {
-        fn is_constant(expr: &ScalarExpr) -> bool {
-            !matches!(expr, ScalarExpr::Column { .. })
-                && !is_again(expr)
-                && children(expr).into_iter().all(is_constant)
-        }
         if matches!(expr, ScalarExpr::Literal { .. } | ScalarExpr::Parameter { .. }) {
             return;
         }
-        if !is_constant(expr) || is_volatile(expr) {
+        if !is_constant(expr) || is_volatile(expr) || calls_routine(expr) {
             children_mut(expr).into_iter().for_each(|child| self.extract_constants(child));
             return;
         }

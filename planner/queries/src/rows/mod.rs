@@ -14,6 +14,8 @@ pub use cortex_row_executor::plan::{
 };
 use cortex_shard_api::{ScalarExpr, ShardId, SqlType, TableDescriptor, key::is_exactly_keyed};
 
+use crate::catalog::Table;
+
 mod access;
 mod aggregates;
 mod blocks;
@@ -39,8 +41,14 @@ pub struct RowPlan {
     /// Every expression of the statement in binding order, for the comparison of two plans.
     pub expressions: Vec<ScalarExpr>,
     pub tables: Vec<Arc<TableDescriptor>>,
+    /// The tables that are read with their descendants.
+    #[doc(hidden)]
+    pub families: Vec<Arc<Table>>,
     /// True if the outputs call a volatile function, so they must be computed only once.
     pub has_effects: bool,
+    /// True if the plan calls a user's function, which is not volatile.
+    #[doc(hidden)]
+    pub has_calls: bool,
     /// True if the plan probably reads few rows.
     pub is_promising: bool,
     /// True if one request to each shard may suffice, so that no snapshot has to be opened.

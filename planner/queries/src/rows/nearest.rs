@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use cortex_functions::{
     registry::resolve_operator,
-    scalar::{children, children_mut, replace_columns},
+    scalar::{calls_routine, children, children_mut, replace_columns},
 };
 use cortex_shard_api::{ScalarExpr, SqlType, descriptor::IndexState, key::KeyOrder};
 
@@ -71,8 +71,14 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
         });
         let (index, ties) =
             (usable.min()?.1, Vec::from_iter(table.primary_key.iter().copied().map(column)));
-        let is_ordered = !ties.is_empty() && ties.iter().all(|it| is_keyed(it.ty().ty));
+        let is_ordered = !ties.is_empty()
+            && ties.iter().all(|it| is_keyed(it.ty().ty))
+            && relation.family.as_ref().is_none_or(|it| {
+                !it.unique_key().is_empty() && it.has_index_in_all_partitions(index)
+            });
         let is_known = subqueries.inputs(vector).range(relation.registers.clone()).next().is_none();
+        // A function could see a row of another table before a policy has rejected it.
+        let is_known = is_known && (!calls_routine(vector) || subqueries.inputs(vector).is_empty());
         (is_ordered && is_known && !select.materialized.contains(&position)).then(|| Nearest {
             relation: position,
             index,
@@ -133,19 +139,22 @@ fn limit_of(term: &ScalarExpr, distance: &ScalarExpr) -> Option<ScalarExpr> {
 }
 
 /// Rewrites a term for the table's row. Its other values are appended to `parameters`. Returns
-/// `None` if a subquery reads the row.
+/// `None` if a subquery reads the row, or the row decides whether a user's function is called.
 pub(super) fn over_row(
     term: &mut ScalarExpr,
     (registers, subqueries): (&Range<usize>, &Subqueries),
     parameters: &mut Vec<ScalarExpr>,
 ) -> Option<()> {
     let reads_row = subqueries.inputs(term).range(registers.clone()).next().is_some();
+    let has_call = calls_routine(term);
     match term {
         ScalarExpr::Literal { .. } => {}
         _ if !reads_row => {
             let parameter = ScalarExpr::Parameter { index: parameters.len(), ty: term.ty().ty };
             parameters.push(std::mem::replace(term, parameter));
         }
+        // A parameter is computed even if no row takes its branch.
+        ScalarExpr::Case { .. } | ScalarExpr::Coalesce { .. } if has_call => return None,
         ScalarExpr::Column { position, .. } => {
             *position = registers.contains(position).then(|| *position - registers.start)?
         }

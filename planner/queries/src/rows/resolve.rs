@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use cortex_functions::{registry::Volatility, scalar::columns_of};
+use cortex_functions::{
+    registry::{Volatility, is_routine},
+    scalar::columns_of,
+};
 use cortex_row_executor::{
     operators::{Combined, Operator},
     plan::General,
@@ -24,6 +27,7 @@ use super::{
 };
 use crate::{
     bind::typed::{AggregateCall, ColumnRef, Kind, SortKey, SubqueryExpr, SubqueryKind, TypedExpr},
+    catalog::Table,
     route::condition::is_comparable,
 };
 
@@ -59,6 +63,8 @@ pub(super) struct Relation {
     pub registers: Range<usize>,
     pub rows: Rows,
     pub outer_on: Option<Vec<ScalarExpr>>,
+    /// Set for a table that is read with its descendants.
+    pub family: Option<Arc<Table>>,
 }
 
 #[derive(Clone, Debug)]
@@ -138,7 +144,9 @@ pub(super) struct Resolved {
     /// See `RowPlan::expressions`.
     pub expressions: Vec<ScalarExpr>,
     pub tables: Vec<Arc<TableDescriptor>>,
+    pub families: Vec<Arc<Table>>,
     pub has_effects: bool,
+    pub has_calls: bool,
     pub has_locks: bool,
     pub has_search: bool,
     /// The first sort key of each search.
@@ -151,6 +159,10 @@ pub(super) fn resolve(shape: &Shape) -> Option<Resolved> {
         Resolver { arguments: shape.arguments.iter().copied().collect(), ..Resolver::default() };
     let select = resolver.select(shape)?;
     let resolved = Resolved { select, is_target: shape.is_target, ..resolver.resolved };
+    // Partitions and users' functions cost requests for each row, which only a search makes up for.
+    (resolved.has_search || resolved.families.is_empty() && !resolved.has_calls).then_some(())?;
+    // A function must not run after an effect that it could see.
+    (!resolved.has_calls || !resolved.has_effects).then_some(())?;
     // A subquery can end the row executor after a volatile function has had its effect.
     let is_subquery = |register: usize| resolved.subqueries.0.contains_key(&register);
     let has_subquery = resolved.select.outputs.iter().flat_map(columns_of).any(is_subquery);
@@ -274,6 +286,7 @@ impl Resolver {
     /// Adds the relations and the filter of `shape` to `select`.
     fn add_from(&mut self, shape: &Shape, select: &mut Select) -> Option<()> {
         for relation in &shape.from {
+            let mut family = None;
             let (registers, rows) = match &relation.source {
                 ShapeSource::Query(query) if relation.outer_on.is_none() && can_merge(query) => {
                     let n_before = select.relations.len();
@@ -293,6 +306,8 @@ impl Resolver {
                     (self.allocate(query.n_columns()), rows)
                 }
                 ShapeSource::Table(table) => {
+                    family = table.family.is_some().then(|| table.clone());
+                    self.resolved.families.extend(family.clone());
                     let table = table.descriptor.clone();
                     let registers = self.allocate(table.columns.len() + 2);
                     if let Some((strength, wait)) = relation.lock {
@@ -312,7 +327,7 @@ impl Resolver {
                 Some(terms) => Some(self.terms(terms)?),
                 None => None,
             };
-            select.relations.push(Relation { registers, rows, outer_on });
+            select.relations.push(Relation { registers, rows, outer_on, family });
         }
         shape.filter.iter().try_for_each(|it| self.add_filter(it, select))?;
         (select.relations.len() <= RELATIONS_MAX).then_some(())
@@ -353,7 +368,7 @@ impl Resolver {
         }
         let relation = |registers, select| {
             let rows = Rows::Query(self.resolved.subqueries.nest(select));
-            Relation { registers, rows, outer_on: None }
+            Relation { registers, rows, outer_on: None, family: None }
         };
         let relations = vec![relation(found, inner)];
         let distinct = Select { relations, outputs, is_distinct: true, ..Select::default() };
@@ -431,8 +446,10 @@ impl Resolver {
                     return Some(());
                 }
             },
-            // Only the session can run a routine.
-            Kind::Call { call, .. } if cortex_functions::registry::is_routine(&call.signature) => {
+            // DataFusion would repeat the call if the row executor gave up.
+            Kind::Call { call, .. }
+                if is_routine(&call.signature) && call.volatility == Volatility::Volatile =>
+            {
                 return None;
             }
             Kind::Aggregate(call) => register(self.aggregate(call)?),
@@ -443,6 +460,8 @@ impl Resolver {
                     self.allows_effects.then_some(())?;
                     self.resolved.has_effects = true;
                 }
+                self.resolved.has_calls |=
+                    matches!(kind, Kind::Call { call, .. } if is_routine(&call.signature));
                 return expr.children_mut().into_iter().try_for_each(|child| self.replace(child));
             }
         };

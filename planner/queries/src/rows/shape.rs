@@ -176,8 +176,6 @@ impl Binder<'_> {
     fn shape_relation(&self, relation: &ScopeRelation) -> Option<ShapeRelation> {
         let instance = relation.instance()?;
         let source = match &relation.table {
-            // A row plan reads one stored table for each relation.
-            Some(table) if table.family.is_some() => return None,
             Some(table) => ShapeSource::Table(table.clone()),
             None => ShapeSource::Query(self.shapes.get(&instance)?.clone()),
         };

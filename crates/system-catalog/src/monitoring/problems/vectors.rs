@@ -8,8 +8,9 @@ use super::{Monitoring, Problems, Severity, ask_shards, seconds_since};
 const HINT: &str = "If memory is short, raise --memory, add shards, or create the index with \
                     quantization = 'int4'. After another failure, run REINDEX. Otherwise wait.";
 
-const SCAN_HINT: &str = "Commit large writes and CREATE INDEX before searching, and index the \
-                         columns of selective filters. EXPLAIN ANALYZE shows each shard's strategy.";
+const SCAN_HINT: &str = "Commit large writes and CREATE INDEX before searching, index the columns \
+                         of selective filters, and keep LIMIT far below the rows of a shard. \
+                         EXPLAIN ANALYZE shows each shard's strategy.";
 
 /// How long a search without its index stays listed.
 const SORTED_SECONDS: i64 = 300;
@@ -37,8 +38,9 @@ impl Problems {
                 self.add(
                     (Severity::Info, "vector_search_sorted"),
                     &format!("table {}", table.qualified_name()),
-                    &format!("was read {age} s ago by a search that sorted all matching rows"),
-                    "Find the query in pg_stat_statements, and run EXPLAIN ANALYZE on it.",
+                    &format!("was read {age} s ago by a search that compared all matching rows"),
+                    "Find the query in pg_stat_statements, and run EXPLAIN ANALYZE on it. Its warning \
+                     names the cause.",
                     None,
                 );
             }

@@ -345,7 +345,7 @@ pub(crate) fn conjuncts(predicate: TypedExpr) -> Vec<TypedExpr> {
 }
 
 /// The signature behind the operator of an index.
-fn operator(spec: &VectorIndexSpec) -> Option<String> {
+pub(crate) fn operator(spec: &VectorIndexSpec) -> Option<String> {
     let ty = spec.vector.ty().ty;
     let call = registry::resolve_operator(spec.metric.operator(), Some(ty), ty).ok()?;
     Some(call.signature)
@@ -451,7 +451,12 @@ fn parted(expr: &TypedExpr, parameters: &mut Vec<TypedExpr>) -> Option<TypedExpr
         parameters.push(expr.clone());
         return Some(TypedExpr::new(Kind::Parameter(index), TypeMod::plain(expr.ty.ty)));
     }
-    if matches!(expr.kind, Kind::Subquery(_)) || !is_stable(expr) {
+    // A parameter is computed even if no row takes its branch.
+    let guards_call = matches!(expr.kind, Kind::Case { .. } | Kind::Coalesce(_))
+        && expr.any(&mut |it| {
+            matches!(&it.kind, Kind::Call { call, .. } if registry::is_routine(&call.signature))
+        });
+    if guards_call || matches!(expr.kind, Kind::Subquery(_)) || !is_stable(expr) {
         return None;
     }
     let mut expr = expr.clone();

@@ -115,6 +115,12 @@ impl SearchExecution {
                 }
             }
         }
+        let table = &self.planned.shape.table.descriptor;
+        if let Some(report) = self.statement.on_sort.as_ref().filter(|_| !unknown.is_empty())
+            && table.indexes[self.planned.shape.index].vector().is_some()
+        {
+            report(table.oid);
+        }
         Ok(Answer { rows: self.batch(&hits, &carried, &parameters)?, carried, unknown })
     }
 

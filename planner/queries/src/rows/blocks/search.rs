@@ -55,6 +55,8 @@ impl Planner {
             may_reject,
         };
         let key = registers.end - 2;
+        // The rows of a search do not contain `tableoid`, which is the last column of a family.
+        (relation.family.is_none() || !self.read.contains_key(&(key - 1))).then_some(())?;
         let source = Source::Table(TableAccess {
             table: table.clone(),
             shards: table.written_shards(),
@@ -68,6 +70,7 @@ impl Planner {
             extent: Extent::Narrow,
             paths: Vec::new(),
             search: Some(search.into()),
+            members: None,
         });
         self.has_lookup = true;
         let (on, estimate) = (
