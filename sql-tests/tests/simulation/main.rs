@@ -130,6 +130,11 @@ fn subscription_applies_each_change_once_under_faults() -> Result<()> {
 }
 
 #[test]
+fn devices_sync_each_edit_once_under_faults() -> Result<()> {
+    check(workloads::sync::run, &seeds(FIXED_SEEDS)?)
+}
+
+#[test]
 fn read_on_frozen_follower_is_retried() -> Result<()> {
     check(frozen_followers::run, &seeds(0..1)?)
 }

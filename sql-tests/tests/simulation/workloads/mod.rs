@@ -20,6 +20,7 @@ mod row_ids;
 mod schema_changes;
 pub mod sequences;
 pub mod subscription;
+pub mod sync;
 mod transactions;
 pub mod vectors;
 
