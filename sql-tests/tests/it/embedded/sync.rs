@@ -1,10 +1,15 @@
-//! Fails each commit of a device's push in turn, and counts the effects of its repetition.
+//! Fails each commit of a device's push in turn, and counts the effects of its repetition. Also
+//! counts what sync costs the other tables.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
+use cortex_shard_api::client::ShardClient;
+use cortex_shard_node::{Shard, stamps::stamp_of};
 use cortex_sql_tests::Client;
 use serde_json::{Value, json};
 
-use super::{Database, faulty::Fault};
+use super::{Database, faulty::Fault, runtime};
 
 const N_ROWS: i64 = 8;
 
@@ -88,5 +93,127 @@ fn edit_that_has_committed_on_only_one_of_its_shards_is_listed() -> Result<()> {
                 WHERE kind = 'partial' AND key ->> 'id' = t.id::text) c"
     );
     ensure!(value(&mut client, &counts)? == "t", "{:?}", client.simple("TABLE t")?.text());
+    Ok(())
+}
+
+/// The size of an empty batch.
+const HEARTBEAT_BYTES: usize = 3;
+
+/// The work of the data shards for one statement.
+#[derive(Debug, Default, PartialEq)]
+struct Cost {
+    requests: BTreeMap<&'static str, u64>,
+    /// The size of each log entry, besides a leader's first entry and those of a log hold.
+    logged: Vec<usize>,
+    stored_bytes: i64,
+}
+
+async fn stored_bytes(shard: &Shard) -> Result<i64> {
+    let mut n_bytes = 0;
+    for storage in shard.storages().await? {
+        n_bytes += shard.storage_stats(storage).await?.bytes.cast_signed();
+    }
+    Ok(n_bytes)
+}
+
+/// Returns the cost of a statement, and the number of stamps that the shards have logged meanwhile.
+async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<(Cost, usize)> {
+    let (shards, faults) = (&database.shards[1..], &database.faults);
+    let (mut cost, mut cursors, mut n_stamps) = (Cost::default(), Vec::new(), 0);
+    for shard in shards {
+        cursors.push(shard.log_status().await?.cursor());
+        cost.stored_bytes -= stored_bytes(shard).await?;
+    }
+    faults.plan([]);
+    faults.asked();
+    let n_locks = faults.locks();
+    client.simple(sql).with_context(|| sql.to_owned())?;
+    cost.requests = faults.asked();
+    // The collection of statistics sends these in the background.
+    cost.requests.remove("storage_stats");
+    cost.requests.extend([("write", faults.writes()), ("commit", faults.commits())]);
+    cost.requests.insert("lock", faults.locks() - n_locks);
+    for (shard, mut after) in shards.iter().zip(cursors) {
+        cost.stored_bytes += stored_bytes(shard).await?;
+        let last = shard.log_status().await?.cursor();
+        while after.after < last.after {
+            let read = shard.read_held(after, last).await?.context("the log is purged")?;
+            for payload in read.entries.iter().map(|it| &it.payload) {
+                let has_key = |key: &[u8]| payload.windows(key.len()).any(|it| it == key);
+                if stamp_of(payload).is_some() {
+                    n_stamps += 1;
+                } else if payload.len() > HEARTBEAT_BYTES
+                    && !has_key(b"hold/slot:")
+                    && !has_key(b"opening/")
+                {
+                    cost.logged.push(payload.len());
+                }
+            }
+            after = read.next;
+        }
+    }
+    Ok((cost, n_stamps))
+}
+
+/// Returns the costs of writes to the tables `synced`, `sharded` and `home`, and the stamps.
+fn costs(is_published: bool, has_device: bool) -> Result<([Vec<Cost>; 3], usize)> {
+    let (database, runtime) = (Database::start(3)?, runtime()?);
+    let mut client = database.connect()?;
+    let tables = [("synced", "hash(id)"), ("sharded", "hash(id)"), ("home", "none")];
+    for (table, shard_by) in tables {
+        client.simple(&format!(
+            "CREATE TABLE {table} (id int PRIMARY KEY, n int, body text)
+                WITH (shard_by = '{shard_by}');
+             CREATE INDEX ON {table} (n)"
+        ))?;
+    }
+    if is_published {
+        client.simple("CREATE PUBLICATION p FOR TABLE synced WITH (sync = true)")?;
+    }
+    let mut pull = json!({"reports": true, "wants": {"changes": {"waits": true}}});
+    if has_device {
+        pull["schema"] = call(&mut client, "sync_pull", pull.clone())?["schema"]["version"].take();
+        let cursor = call(&mut client, "sync_pull", pull.clone())?["changes"]["cursor"].take();
+        pull["wants"]["changes"]["cursor"] = cursor;
+    }
+    let (mut costs, mut n_stamps) = (<[Vec<Cost>; 3]>::default(), 0);
+    for ((table, _), costs) in tables.iter().zip(&mut costs) {
+        // Each writes one shard. Participant records are removed in the background.
+        for sql in [
+            "INSERT INTO $t VALUES (1, 0, 'a')",
+            "INSERT INTO $t VALUES (2, 0, repeat('b', 5000))",
+            "UPDATE $t SET n = n + 1 WHERE id = 1",
+            "INSERT INTO $t VALUES (2) ON CONFLICT (id) DO UPDATE SET n = 7",
+            "UPDATE $t SET body = 'longer' WHERE n = 1",
+            "BEGIN; SELECT FROM $t WHERE id = 1 FOR UPDATE; UPDATE $t SET n = 2 WHERE id = 1; END",
+            "DELETE FROM $t WHERE id = 2",
+        ] {
+            let sql = sql.replace("$t", table);
+            let (cost, n) = runtime.block_on(measure(&database, &mut client, &sql))?;
+            ensure!(cost.logged.len() == 1 && cost.requests["commit"] > 0, "{sql}: {cost:?}");
+            costs.push(cost);
+            n_stamps += n;
+        }
+    }
+    if has_device {
+        // The gateway has followed the logs for the device all the time.
+        let changes = call(&mut client, "sync_pull", pull)?["changes"].take();
+        ensure!(changes["tables"][0]["rows"] == json!([["1", "2", "longer"]]), "{changes}");
+    }
+    Ok((costs, n_stamps))
+}
+
+#[test]
+fn tables_without_sync_cost_the_same_requests_and_bytes() -> Result<()> {
+    let ([unpublished, others @ ..], _) = costs(false, false)?;
+    for has_device in [false, true] {
+        let ([synced, found @ ..], n_stamps) = costs(true, has_device)?;
+        assert_eq!(found, others, "with a device: {has_device}");
+        // The counts can show a cost.
+        assert!(synced[0].stored_bytes > unpublished[0].stored_bytes, "{synced:?}");
+        assert!(synced[0].logged > unpublished[0].logged, "{synced:?}");
+        // The slot of the devices is a log hold, which stamps all commits (docs/adr/0054).
+        assert_eq!(n_stamps > 0, has_device);
+    }
     Ok(())
 }
