@@ -254,3 +254,55 @@ fn delete_lists_the_unseen_rows_of_its_foreign_key_actions() -> Result<()> {
     assert_eq!(device.run(sql)?, "public.a|1|1;public.b|1000|0");
     Ok(())
 }
+
+/// No order of commits is safe for the cascades of two parents (docs/adr/0046).
+#[test]
+fn cascades_across_shards_are_pushed_whenever_a_client_can_run_them() -> Result<()> {
+    let mut cluster = Cluster::start(
+        "CREATE ROLE ann LOGIN SUPERUSER;
+        CREATE TABLE a (id int PRIMARY KEY) WITH (shard_by = 'hash(id)');
+        CREATE TABLE b (id int PRIMARY KEY, a int REFERENCES a ON DELETE CASCADE)
+            WITH (shard_by = 'hash(id)', colocate_with = 'none');
+        CREATE TABLE c (id int PRIMARY KEY, b int REFERENCES b ON DELETE CASCADE)
+            WITH (shard_by = 'hash(id)', colocate_with = 'none');
+        INSERT INTO a SELECT generate_series(1, 40);
+        SET cortex.multi_shard_writes = 'unordered';
+        INSERT INTO b SELECT id, id / 10 FROM generate_series(10, 409) id;
+        INSERT INTO c SELECT id, id / 10 FROM unnest('{600,610,2600,2610}'::int[]) id;
+        RESET cortex.multi_shard_writes;
+        CREATE PUBLICATION p FOR TABLE a, b, c WITH (sync = true)",
+    )?;
+    let mut device = cluster.device("ann")?;
+    // The client deletes the rows from 21 on, and the device those from 1 on.
+    let cases: [(&[&str], &str); 5] = [
+        (&["DELETE FROM a WHERE id = $ + 1"], ""),
+        (&["DELETE FROM a WHERE id = $ + 2", "DELETE FROM a WHERE id = $ + 3"], ""),
+        (&["DELETE FROM b WHERE a = $ + 4; DELETE FROM a WHERE id = $ + 4"], ""),
+        (&["DELETE FROM a WHERE id = $ + 6"], "0A000"),
+        (&["DELETE FROM a WHERE id IN ($ + 7, $ + 8)"], "0A000"),
+    ];
+    let sql = "DELETE FROM cortex.sync_conflicts RETURNING sqlstate";
+    for (transactions, code) in cases {
+        for transaction in transactions {
+            let error = cluster.sql.simple(&transaction.replace('$', "20")).err();
+            assert_eq!(
+                error.as_ref().and_then(|it| it.code()).unwrap_or(""),
+                code,
+                "{transaction}"
+            );
+            device.run(&transaction.replace('$', "0"))?;
+        }
+        device.sync()?;
+        let listed = device.run(sql)?;
+        assert!(listed.split(';').all(|it| it == code), "{transactions:?}: {listed}");
+    }
+    let parents = "SELECT DISTINCT a FROM b WHERE a < 10";
+    assert_eq!([cluster.run(parents)?, device.run(parents)?], ["5;6;7;8;9"; 2]);
+
+    cluster.run("ALTER ROLE ann SET cortex.multi_shard_writes = 'unordered'")?;
+    device.run("DELETE FROM a WHERE id IN (6, 7, 8)")?;
+    device.sync()?;
+    assert_eq!(device.take_conflicts()?, "");
+    assert_eq!([cluster.run(parents)?, device.run(parents)?], ["5;9"; 2]);
+    Ok(())
+}
