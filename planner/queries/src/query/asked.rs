@@ -57,6 +57,14 @@ pub(super) fn needs_its_branch(subquery: &SubqueryExpr) -> bool {
         && !is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
 
+/// True for a subquery without outer values that can fail for bad input or in a user's function.
+pub(crate) fn is_constant_and_can_fail(subquery: &SubqueryExpr) -> bool {
+    subquery.outer.is_empty()
+        && has_expression(subquery, &|expr| can_refuse(expr) || has_call(expr, &is_routine))
+        && outer_columns(&subquery.plan).is_empty()
+        && !is_volatile_plan(&subquery.plan).unwrap_or(true)
+}
+
 fn has_expression(subquery: &SubqueryExpr, test: &dyn Fn(&Expr) -> bool) -> bool {
     let mut passes = |plan: &LogicalPlan| {
         let mut found = false;

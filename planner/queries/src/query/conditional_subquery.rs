@@ -2,7 +2,8 @@
 //!
 //! A subquery becomes a join, so it runs even for the rows that do not take its branch. Too many
 //! rows must not be an error for them. The join therefore yields the first value and the row
-//! count, and the branch itself checks the count.
+//! count, and the branch itself checks the count. An uncorrelated subquery that can fail in another
+//! way becomes a subplan.
 
 use datafusion::{
     common::Column,
@@ -11,7 +12,7 @@ use datafusion::{
 };
 
 use super::{
-    asked::{Asked, needs_care, needs_its_branch, row_count_checks},
+    asked::{Asked, is_constant_and_can_fail, needs_care, needs_its_branch, row_count_checks},
     by_key::argument_of_single_value,
     correlated::take_aggregate,
     engine_error, project,
@@ -33,6 +34,11 @@ impl Binder<'_> {
         expr: &mut TypedExpr,
         is_conditional: bool,
     ) -> Result<LogicalPlan, PlanError> {
+        if is_conditional
+            && matches!(&expr.kind, Kind::Subquery(it) if is_constant_and_can_fail(it))
+        {
+            self.run_once_on_demand(expr)?;
+        }
         if is_conditional
             && let Kind::Subquery(subquery) = &expr.kind
             && let Some((joined, value)) = self.join_counted(&plan, subquery)?

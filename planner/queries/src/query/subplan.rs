@@ -25,6 +25,8 @@ use super::{
     effects::{has_effects, is_indexed},
     engine_error,
     expr::lower,
+    locked::LockedSubquery,
+    locked_per_row::locks_in,
     project,
     read_columns::{NamedFields, ReadColumns},
     set_returning::expand,
@@ -256,19 +258,38 @@ impl Binder<'_> {
     ) -> Result<TypedExpr, PlanError> {
         if matches!(&expr.kind, Kind::Subquery(it) if self.needs_subplan(&it.plan, clause)) {
             self.subplans_in(&mut expr)?;
-        } else if let Kind::Subquery(subquery) = &expr.kind
-            && self.is_set_apart(subquery)
+        } else if matches!(&expr.kind, Kind::Subquery(it) if self.is_set_apart(it)) {
+            self.run_once_on_demand(&mut expr)?;
+        }
+        Ok(expr)
+    }
+
+    /// Replaces an uncorrelated subquery without effects by a call, which is a constant of the
+    /// statement.
+    pub(super) fn run_once_on_demand(&mut self, expr: &mut TypedExpr) -> Result<(), PlanError> {
+        let Kind::Subquery(subquery) = &expr.kind else { return Ok(()) };
+        // Any other comparison would be a call for each row.
+        let is_one_call = match &subquery.kind {
+            SubqueryKind::Quantified { left, right, .. } => {
+                left.len() == 1 && right.iter().all(|it| it.ty.ty.element().is_none())
+            }
+            _ => true,
+        };
+        // The session takes the locks of a statement's own plan only.
+        let locks = !LockedSubquery::all_in(&subquery.plan).is_empty()
+            || !locks_in(&subquery.plan).is_empty();
+        if is_one_call
+            && !locks
             && let Some(mut call) = self.call_of(subquery, expr.ty)?
         {
-            // The subquery has no effects, so its one result is a constant of the statement.
             let value = match &mut call.kind {
                 Kind::Quantified { array, .. } => array,
                 _ => &mut call,
             };
             change_call(value, |it| it.is_volatile = it.args.len() > 1);
-            expr = call.with_collation(expr.collation()).at(expr.position);
+            *expr = call.with_collation(expr.collation()).at(expr.position);
         }
-        Ok(expr)
+        Ok(())
     }
 
     /// Replaces the subqueries of an expression with calls.

@@ -189,6 +189,8 @@ struct Resolver {
     /// The register of each enclosing recursion, by its ID.
     recursions: HashMap<usize, usize>,
     allows_effects: bool,
+    /// The CASE and COALESCE expressions around the one that is being resolved.
+    n_branches: usize,
     nesting: usize,
     n_nodes: usize,
 }
@@ -453,7 +455,20 @@ impl Resolver {
                 return None;
             }
             Kind::Aggregate(call) => register(self.aggregate(call)?),
-            Kind::Subquery(subquery) => self.subquery(subquery)?,
+            Kind::Subquery(subquery) => {
+                let had_calls = std::mem::take(&mut self.resolved.has_calls);
+                let result = self.subquery(subquery)?;
+                // Subqueries run before their expression, and a function's error is final.
+                (!self.resolved.has_calls || self.n_branches == 0).then_some(())?;
+                self.resolved.has_calls |= had_calls;
+                result
+            }
+            Kind::Case { .. } | Kind::Coalesce(_) => {
+                self.n_branches += 1;
+                let replaced = expr.children_mut().into_iter().try_for_each(|it| self.replace(it));
+                self.n_branches -= 1;
+                return replaced;
+            }
             kind => {
                 if matches!(kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile)
                 {
