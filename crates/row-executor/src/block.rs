@@ -314,10 +314,16 @@ impl Run<'_> {
                 return Err(Halt::TooLarge);
             }
             let mut rows = Vec::new();
-            // The root is read even if it stores no rows: with it, shards reject an outdated family.
-            for at in std::iter::once(0).chain(below) {
+            // A root without rows is read once too: with it, shards reject an outdated family.
+            let root = access.table.oid;
+            let reads_root = members.has_own_rows || !self.current_roots.contains(&root);
+            for at in reads_root.then_some(0).into_iter().chain(below) {
                 let member = members.reads.get(&at).ok_or(Halt::Invalid)?;
+                let n_requests = self.n_requests;
                 let mut cursor = self.open(&member.step, None).await?;
+                if at == 0 && self.n_requests > n_requests {
+                    self.current_roots.insert(root);
+                }
                 while self.load(&member.step, &mut cursor.rows, Demand::default()).await? {
                     let row = member.row.iter().map(|it| self.evaluate(it));
                     rows.push(row.collect::<Result<Row, Halt>>()?);

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 pub use cortex_kernels::aggregates::{OrderedBy, Spec};
 use cortex_kernels::terms::TermPlan;
 use cortex_shard_api::{
-    ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
+    Oid, ScalarExpr, ShardId, SqlType, TableDescriptor, client::RowLock, key::KeyOrder,
 };
 use serde::{Deserialize, Serialize};
 
@@ -150,6 +150,8 @@ pub struct Members {
     /// The conditions that can exclude a member, over the table's row and `parameters`.
     pub filter: Option<ScalarExpr>,
     pub parameters: Vec<Expr>,
+    /// False for a partitioned table.
+    pub has_own_rows: bool,
     /// By position in the family.
     pub reads: BTreeMap<usize, MemberRead>,
 }
@@ -177,6 +179,8 @@ pub struct Search {
     pub distance_max: Option<Expr>,
     /// True if other conditions or joins may reject a row.
     pub may_reject: bool,
+    /// If the statement reads `tableoid`, the OID of each partition by the prefix of its row keys.
+    pub table_oids: BTreeMap<Vec<u8>, Oid>,
 }
 
 /// Why a step is expected to read few rows.

@@ -7,7 +7,7 @@ use std::{
 
 use cortex_kernels::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
+    Datum, Oid, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
     client::{RequestContext, Row, ShardClient},
     row::{self, RowLayout},
     value::ArrayValue,
@@ -52,6 +52,9 @@ pub struct Options {
     pub opens_snapshots: bool,
     /// EXPLAIN ANALYZE counts rows and takes no locks.
     pub explains: bool,
+    /// True if the statement that EXPLAIN ANALYZE stands for would send its requests together.
+    #[doc(hidden)]
+    pub explains_batches: bool,
     /// `cortex.row_executor = always`
     pub is_forced: bool,
     /// True if SKIP LOCKED also skips rows that have changed since they were read.
@@ -113,6 +116,9 @@ pub struct Run<'a> {
     /// The part of `work` that `refund_requests` can take back.
     request_work: usize,
     pub(crate) has_search: bool,
+    pub(crate) n_requests: usize,
+    /// The roots of families that a request has named.
+    pub(crate) current_roots: BTreeSet<Oid>,
     next_yield: usize,
 }
 
@@ -140,6 +146,8 @@ impl<'a> Run<'a> {
             work: 0,
             request_work: 0,
             has_search: false,
+            n_requests: 0,
+            current_roots: BTreeSet::new(),
             work_max: WORK_MAX * factor,
             next_yield: YIELD_WORK,
         }
@@ -267,6 +275,7 @@ impl<'a> Run<'a> {
         } else {
             return Err(Halt::NeedsSnapshots);
         }
+        self.n_requests += 1;
         let Visited { client, snapshot } = &self.visited[&shard];
         let reached = (client.clone(), RequestContext { snapshot: *snapshot, ..self.base.clone() });
         self.charge_request(REQUEST_WORK).map(|()| reached)
@@ -274,7 +283,8 @@ impl<'a> Run<'a> {
 
     /// Charges for requests that are sent together.
     pub(crate) fn charge_round_trip(&mut self, client: &dyn ShardClient) -> Result<(), Halt> {
-        let work = if self.host.batches_requests() { BATCHED_WORK } else { ROUND_TRIP_WORK };
+        let is_batched = self.host.batches_requests() || self.options.explains_batches;
+        let work = if is_batched { BATCHED_WORK } else { ROUND_TRIP_WORK };
         self.charge_request(if client.is_remote() { work } else { 0 })
     }
 
@@ -329,8 +339,8 @@ impl<'a> Run<'a> {
         self.evaluate(&expr.scalar)
     }
 
-    /// Evaluates an expression that calls a user's function. That is not charged, because DataFusion
-    /// would make the call for more rows.
+    /// Evaluates an expression that calls a user's function. That is not charged, because
+    /// DataFusion would make the call for more rows.
     fn call<'r>(&'r mut self, expr: &'r ScalarExpr) -> BoxFuture<'r, Result<Datum, Halt>> {
         self.host.evaluate(expr, &self.registers, self.parameters, &self.eval)
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{Key, RequestContext, ShardClient},
+    key::STORAGE_LEN,
     row::apart::SkippedColumns,
     vector::{NEAREST_ROWS_MAX, Neighbor},
 };
@@ -115,6 +116,10 @@ impl<'p> Stream<'p> {
                 run.count_read(self.first_register, 1);
                 load_identity(access, &row, &mut run.registers[self.first_register..]);
                 run.decode(&access.table, self.first_register, (&row.value, &access.columns))?;
+                if let Some(oid) = self.asked.search.table_oids.get(&row.key[..STORAGE_LEN]) {
+                    let last = self.first_register + access.table.columns.len() - 1;
+                    run.registers[last] = Datum::Oid(oid.0);
+                }
                 return Ok(true);
             }
             if self.is_last || n_found >= demand.n_wanted {

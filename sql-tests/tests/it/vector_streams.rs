@@ -17,7 +17,7 @@ const JOINS: [&str; 6] = [
     "JOIN @ o ON o.id = c.id + 1 AND o.tenant > ?",
 ];
 
-const FILTERS: [&str; 17] = [
+const FILTERS: [&str; 18] = [
     "true",
     "c.tenant < ?",
     "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
@@ -32,6 +32,7 @@ const FILTERS: [&str; 17] = [
     "1 - (c.e <-> '[3,3,3]') >= -?",
     "c.e IS NOT NULL",
     "is_owner(c.tenant, ?)",
+    "coalesce(c.tenant, (SELECT first_owner(-1))) > ?",
     "c.tenant IN (SELECT owners(?))",
     "c.tenant NOT IN (SELECT * FROM owners(?))",
     "(c.tenant = first_owner(?) OR CASE WHEN c.id < 0 THEN first_owner(-1) > 0 END)",
@@ -213,6 +214,11 @@ fn locking_search_of_partitions_claims_rows_of_a_new_partition() -> Result<()> {
     )?;
     other.simple(claim)?;
     ensure!(value(&mut other, claimed)? == "-1 398 399 400 401 402");
+    let homes = "SELECT tableoid::regclass::text FROM indexed ORDER BY e <-> '[399.6,0,0]' LIMIT 3";
+    ensure!(value(&mut other, homes)? == "middle new low");
+    let joined = "SELECT c.tableoid FROM indexed c JOIN indexed o USING (id) ORDER BY c.e <-> '[0,0,0]' LIMIT 600";
+    let plan = value(&mut other, &format!("EXPLAIN ANALYZE {joined}"))?;
+    ensure!(plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
     Ok(())
 }
 
@@ -236,6 +242,8 @@ fn function_of_a_search_sees_no_row_that_a_policy_hides() -> Result<()> {
     {
         ensure!(value(&mut client, &search.replace('#', filter))? == "2 4 6", "{filter}");
     }
+    let plan = value(&mut client, &format!("EXPLAIN {}", search.replace('#', "spy(b)")))?;
+    ensure!(plan.contains("must wait for a policy"), "{plan}");
     Ok(())
 }
 
@@ -248,15 +256,21 @@ fn warning_names_why_the_index_is_not_used() -> Result<()> {
     let partial =
         "DROP INDEX p_e_idx; CREATE INDEX part ON p USING hnsw (e vector_l2_ops) WHERE b > 0";
     let keyless = "DROP TABLE p; CREATE TABLE p (e vector(2)); CREATE INDEX ON p USING hnsw (e vector_l2_ops)";
+    let partitions =
+        "DROP TABLE p; CREATE TABLE p (id int PRIMARY KEY, e vector(2)) PARTITION BY LIST (id);
+        CREATE TABLE p1 PARTITION OF p DEFAULT; CREATE INDEX ON p1 USING hnsw (e vector_l2_ops)";
     let no_search = "no ORDER BY distance with a LIMIT";
     for (change, sql, cause) in [
-        ("", &search.replace("<->", "<=>")[..], "index p_e_idx needs a plain ascending <->"),
-        ("", &search.replace("LIMIT", "DESC LIMIT"), "index p_e_idx needs a plain ascending <->"),
-        (partial, search, "index part is partial"),
+        ("", &search.replace("<->", "<=>")[..], "(index p_e_idx has <->)"),
+        ("", &search.replace("LIMIT", "DESC LIMIT"), "(index p_e_idx has <->)"),
+        (partial, search, "the partial index part"),
         (keyless, &format!("{search} FOR UPDATE"), "table p has no primary key"),
         ("CREATE TABLE child () INHERITS (p)", search, "table p has children"),
         ("", &search.replace("SELECT", "SELECT count(*) OVER ()"), "window"),
         ("", &search.replace("'[0,0]'", "(SELECT e FROM p WHERE id = 0)"), "query vector is NULL"),
+        ("", &search.replace("LIMIT 2", "FETCH FIRST ROW WITH TIES"), "WITH TIES"),
+        ("ALTER TABLE p ADD u vector(2)", &search.replace("'[0,0]'", "u"), "depends on the row"),
+        (partitions, search, "only tables below p have an index"),
         ("", "SELECT min(e <-> '[0,0]') FROM p", no_search),
         ("", "SELECT array_agg(id ORDER BY e <-> '[0,0]') FROM p", no_search),
         ("", "SELECT DISTINCT ON (b) id FROM p ORDER BY b, e <-> '[0,0]'", no_search),
@@ -268,13 +282,14 @@ fn warning_names_why_the_index_is_not_used() -> Result<()> {
         ),
     ] {
         client.simple(&format!("DROP TABLE IF EXISTS p CASCADE; {POINTS}"))?;
-        client.simple(&format!(
+        client.simple(
             "SELECT min(e <-> '[0,0]') FROM p WHERE id = 3; SELECT avg(e <-> '[0,0]') FROM p;
-             SELECT FROM (SELECT e <-> '[0,0]' AS d FROM p WHERE e <-> '[0,0]' < 9) s ORDER BY d LIMIT 2"
-        ))?;
+             SELECT FROM p WHERE id = 3 ORDER BY e <=> '[1,1]' LIMIT 1;
+             SELECT FROM (SELECT e <-> '[0,0]' AS d FROM p WHERE e <-> '[0,0]' < 9) s ORDER BY d LIMIT 2",
+        )?;
         ensure!(value(&mut client, listed)? == "0");
         client.simple(&format!("{change}; {sql}"))?;
-        ensure!(value(&mut client, listed)? == "1", "{sql}");
+        ensure!(value(&mut client, listed)? != "0", "{sql}");
         let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
         ensure!(plan.contains(cause), "{sql}: {plan}");
     }

@@ -228,6 +228,7 @@ async fn run_variant(
     let mut options = Options {
         opens_snapshots: n_with_snapshots.load(Ordering::Relaxed) > 0,
         explains,
+        explains_batches: explains && plan.has_search && needs_rounds(session, plan),
         is_forced: session.settings.row_executor() == RowExecutor::Always,
         ..Options::default()
     };

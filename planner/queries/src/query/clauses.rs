@@ -191,7 +191,7 @@ impl Binder<'_> {
         }
         let has_index = !locks && !is_numbered && self.search_index(&mut stage, &counts)?;
         if counts.limit.is_some() {
-            self.count_sorted_search(&stage, has_index);
+            self.count_sorted_search(&stage, has_index, counts.with_ties);
         }
         if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;

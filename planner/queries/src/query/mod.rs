@@ -84,7 +84,7 @@ mod conditional_subquery;
 mod row_checks;
 
 /// Correlated subqueries that a row can make fail.
-mod asked;
+pub(crate) mod asked;
 
 /// Correlated subqueries that find their row by its key.
 mod by_key;
@@ -421,7 +421,7 @@ impl Binder<'_> {
                 Some(plan) => query.plan = plan,
                 None if query.shape.as_deref().is_some_and(Shape::has_only_searched_distances)
                     && guards_only_distances(&query.plan).map_err(engine_error)? => {}
-                None => query.shape = None,
+                None => self.drop_guarded_shape(&mut query)?,
             }
         }
         Ok(query)

@@ -127,7 +127,8 @@ struct Clauses {
     rows: Option<TableRows>,
     /// The conditions of WHERE.
     selected: Vec<TypedExpr>,
-    /// True if a vector search in FROM or WHERE chooses the rows by their keys.
+    /// True if a vector search in FROM or WHERE chooses the rows by their keys, or there is one
+    /// row.
     reranks: bool,
     items: Vec<Item>,
     having: Option<TypedExpr>,
@@ -279,7 +280,8 @@ impl Binder<'_> {
             plan = super::set_returning::guard_sets(plan, &selected)?;
             plan = self.filter_in_place(with_narrow_domains(plan, &selected)?, predicate)?;
         }
-        let reranks = self.n_searches > n_searches && self.has_key_condition(&scope, &selected);
+        let reranks = self.n_searches > n_searches && self.has_key_condition(&scope, &selected)
+            || order_by.is_some() && self.finds_one_row(&scope, &selected);
         let is_ungrouped =
             matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
         if !is_ungrouped || select.distinct.is_some() {

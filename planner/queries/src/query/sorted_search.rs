@@ -6,15 +6,17 @@ use std::sync::Arc;
 use cortex_shard_api::{Datum, SqlType, descriptor::IndexState, expr::columns_of};
 
 use super::{
+    BoundQuery,
     search_below::equality,
     select::{Item, Stage, StageSort, sorted},
-    streamed_search::StreamedSearches,
+    streamed_search::{StreamedSearches, has_top_k},
 };
 use crate::{
+    PlanError,
     bind::{
         Binder, Scope, TypedExpr,
         calls::uncast,
-        search::operator,
+        search::{is_constant, operator, other_side},
         typed::{ColumnRef, Kind, SubqueryKind},
     },
     catalog::Table,
@@ -29,6 +31,10 @@ const FEW_ROWS: i64 = 1_000;
 
 const SORTS: &str = "the vector index cannot provide these rows, so all matching rows are sorted";
 
+const OTHER_CAUSES: &str = "a grouping, DISTINCT, set operation, window, lock, outer join, complex \
+                            subquery, or volatile or set-returning function comes before the LIMIT, \
+                            or ORDER BY is in another query";
+
 /// How a relation derives from tables with a vector index.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sources {
@@ -39,7 +45,7 @@ pub(crate) struct Sources {
     /// True if a SELECT sorts its groups by the distance of an index.
     has_sorted_groups: bool,
     /// True for a WITH query that contains a search, and for a SELECT that only reranks the rows
-    /// that another search has found.
+    /// that another search has found, or that finds one row.
     pub(super) has_search: bool,
 }
 
@@ -119,17 +125,43 @@ impl Binder<'_> {
     }
 
     /// Counts a stage with a LIMIT that orders its rows by the distance of a vector index.
-    pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool) {
+    pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool, with_ties: bool) {
         if self.is_by_distance(stage) {
             if !has_index && !stage.sources.has_search {
-                self.sorted_searches.push(self.cause_of_sort(stage));
+                let ties = with_ties.then(|| "the LIMIT has WITH TIES".to_owned());
+                self.sorted_searches.push(ties.or_else(|| self.cause_of_sort(stage)));
             }
             self.n_searches += 1;
         }
     }
 
-    /// Notes a radius, a least distance, or an order of all rows by distance in an aggregate, a window
-    /// or the keys of DISTINCT ON.
+    /// Removes the shape of a query that needs its security barriers.
+    pub(super) fn drop_guarded_shape(&mut self, query: &mut BoundQuery) -> Result<(), PlanError> {
+        if query.shape.take().is_some_and(|it| it.has_search()) && !has_top_k(&query.plan)? {
+            let cause = "a condition that can fail or calls a function must wait for a policy or \
+                         a security barrier";
+            self.sorted_searches.insert(0, Some(cause.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// True if WHERE has a value for the whole primary key of the only table.
+    pub(super) fn finds_one_row(&self, scope: &Scope, selected: &[TypedExpr]) -> bool {
+        let [relation] = &scope.relations[..] else { return false };
+        let is_column = |it: &TypedExpr, at: usize| matches!(&uncast(it).kind, Kind::Column { column, level: 0 } if column.position == at);
+        let has_value = |at: &usize| {
+            let mut equalities = selected.iter().filter(|it| is_shallow(it)).filter_map(equality);
+            equalities.any(|(left, right)| {
+                is_column(left, *at) && is_constant(right)
+                    || is_column(right, *at) && is_constant(left)
+            })
+        };
+        let key = relation.table.as_ref().map_or(&[][..], |it| it.unique_key());
+        !key.is_empty() && key.iter().all(has_value)
+    }
+
+    /// Notes a radius, a least distance, or an order of all rows by distance in an aggregate, a
+    /// window or the keys of DISTINCT ON.
     pub(super) fn note_selection_by_distance(
         &mut self,
         scope: &Scope,
@@ -160,11 +192,7 @@ impl Binder<'_> {
             return Some(format!("{SORTS}: {cause}"));
         }
         if !self.sorted_searches.is_empty() || self.streamed_searches == StreamedSearches::Found {
-            return Some(format!(
-                "{SORTS}: a grouping, DISTINCT, set operation, window, lock, outer join, volatile \
-                 or set-returning function comes before the LIMIT, the LIMIT has WITH TIES, or \
-                 ORDER BY is in another query"
-            ));
+            return Some(format!("{SORTS}: {OTHER_CAUSES}"));
         }
         let warning = "the query has no ORDER BY distance with a LIMIT, so it compares all \
                        matching rows without the vector index";
@@ -203,7 +231,10 @@ impl Binder<'_> {
         }
         if let Kind::Column { column, level: 0 } = &expr.kind {
             return match &column.table {
-                Some(it) if it.descriptor.indexes.iter().any(|it| it.vector().is_some()) => {
+                Some(it)
+                    if it.descriptor.indexes.iter().any(|it| it.vector().is_some())
+                        || indexed_table(expr).is_some() =>
+                {
                     vec![expr.clone()]
                 }
                 _ => self
@@ -245,37 +276,55 @@ fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<
     let name = &table.descriptor.name;
     let indexes = table.descriptor.indexes.iter().enumerate();
     let indexes = Vec::from_iter(indexes.filter_map(|(at, it)| Some((at, it, it.vector()?))));
-    let mut fitting = indexes.iter().filter(|(.., spec)| {
-        matches!(&key.kind, Kind::Call { call, .. } if Some(&call.signature) == operator(spec).as_ref())
-    });
-    let Some((at, index, spec)) = fitting.next().filter(|_| is_ascending) else {
-        let orders = indexes.iter().map(|(_, index, spec)| {
-            format!("index {} needs a plain ascending {}", index.name, spec.metric.operator())
+    let has_operator = |spec| matches!(&key.kind, Kind::Call { call, .. } if Some(&call.signature) == operator(spec).as_ref());
+    let fitting = indexes.iter().filter(|it| is_ascending && has_operator(it.2));
+    let mut fitting = fitting.filter_map(|it| Some((it, other_side(key, it.2)?)));
+    let Some(((at, index, spec), vector)) = fitting.next() else {
+        let orders =
+            indexes.iter().map(|it| format!("{} has {}", it.1.name, it.2.metric.operator()));
+        return Some(match Vec::from_iter(orders).join(", ") {
+            none if none.is_empty() => format!("only tables below {name} have an index"),
+            orders => format!(
+                "the first sort key is not the ascending distance of an indexed column or \
+                 expression (index {orders})"
+            ),
         });
-        return Some(format!("{} as the first sort key", Vec::from_iter(orders).join(", and ")));
+    };
+    let mut is_of_row = |it: &TypedExpr| {
+        matches!(&it.kind, Kind::Column { column, level: 0 }
+            if column.table.as_deref().is_some_and(|own| std::ptr::eq(own, table)))
     };
     let index_name = &index.name;
-    Some(if table.family.is_some() && !table.is_partitioned() {
+    Some(if vector.any(&mut is_of_row) {
+        "the query vector depends on the row".to_owned()
+    } else if table.family.is_some() && !table.is_partitioned() {
         format!("table {name} has children; search each table with ONLY")
     } else if index.state != IndexState::Public
         || table.family.is_some() && !table.has_index_in_all_partitions(*at)
     {
         format!("index {index_name} is not valid")
-    } else if spec.predicate.is_some() && fitting.all(|it| it.2.predicate.is_some()) {
-        format!("index {index_name} is partial; check that WHERE repeats its predicate")
+    } else if spec.predicate.is_some() && fitting.all(|it| it.0.2.predicate.is_some()) {
+        format!("WHERE lacks the predicate of the partial index {index_name}, or {OTHER_CAUSES}")
     } else if table.unique_key().is_empty() {
-        format!("table {name} has no primary key, which joins, subqueries and locks need")
+        format!("table {name} has no primary key for a join, subquery or lock, or {OTHER_CAUSES}")
     } else {
         return None;
     })
 }
 
-/// Returns the table of a column that a vector index reads.
+/// Returns the table of a column that a vector index reads, also in a partition or a child.
 fn indexed_table(expr: &TypedExpr) -> Option<&Arc<Table>> {
     let Kind::Column { column, level: 0 } = &expr.kind else { return None };
-    column.table.as_ref().filter(|table| {
+    let reads = |table: &Table, position: usize| {
         let mut vectors = table.descriptor.indexes.iter().filter_map(|it| it.vector());
-        vectors.any(|it| columns_of(&it.vector).contains(&column.position))
+        vectors.any(|it| columns_of(&it.vector).contains(&position))
+    };
+    column.table.as_ref().filter(|table| {
+        let family = table.family.iter().filter(|_| expr.ty.ty.is_vector());
+        reads(table, column.position)
+            || family.flat_map(|it| &it.members).any(|member| {
+                member.position(column.position).is_some_and(|own| reads(&member.table, own))
+            })
     })
 }
 

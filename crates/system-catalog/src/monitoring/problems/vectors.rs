@@ -33,7 +33,8 @@ impl Problems {
             let age = seconds_since(*time);
             if age < SORTED_SECONDS
                 && let Some(table) = catalog.tables.get(table).map(|it| &it.descriptor)
-                && table.indexes.iter().any(|it| it.vector().is_some())
+                && (catalog.descendants(table.oid).iter().map(|it| &it.descriptor).chain([table]))
+                    .any(|it| it.indexes.iter().any(|it| it.vector().is_some()))
             {
                 self.add(
                     (Severity::Info, "vector_search_sorted"),

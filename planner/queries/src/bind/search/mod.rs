@@ -29,7 +29,11 @@ use super::{
     typed::{Kind, SubqueryKind, TypedExpr},
     write::is_stable,
 };
-use crate::{catalog::Table, operators::vector_top_k::Output, query::expr::lower};
+use crate::{
+    catalog::Table,
+    operators::vector_top_k::Output,
+    query::{asked::is_constant_and_can_fail, expr::lower},
+};
 
 /// A relation whose rows are rows of one table: the table, or a view or subquery that only filters and projects it.
 #[derive(Clone, Debug)]
@@ -352,7 +356,10 @@ pub(crate) fn operator(spec: &VectorIndexSpec) -> Option<String> {
 }
 
 /// The operand that is not the index's vector.
-fn other_side<'e>(distance: &'e TypedExpr, spec: &VectorIndexSpec) -> Option<&'e TypedExpr> {
+pub(crate) fn other_side<'e>(
+    distance: &'e TypedExpr,
+    spec: &VectorIndexSpec,
+) -> Option<&'e TypedExpr> {
     let Kind::Call { args, .. } = &distance.kind else { return None };
     match args.as_slice() {
         [left, right] if is_expr(left, &spec.vector) => Some(right),
@@ -453,8 +460,10 @@ fn parted(expr: &TypedExpr, parameters: &mut Vec<TypedExpr>) -> Option<TypedExpr
     }
     // A parameter is computed even if no row takes its branch.
     let guards_call = matches!(expr.kind, Kind::Case { .. } | Kind::Coalesce(_))
-        && expr.any(&mut |it| {
-            matches!(&it.kind, Kind::Call { call, .. } if registry::is_routine(&call.signature))
+        && expr.any(&mut |it| match &it.kind {
+            Kind::Call { call, .. } => registry::is_routine(&call.signature),
+            Kind::Subquery(subquery) => is_constant_and_can_fail(subquery),
+            _ => false,
         });
     if guards_call || matches!(expr.kind, Kind::Subquery(_)) || !is_stable(expr) {
         return None;

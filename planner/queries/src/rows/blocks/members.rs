@@ -46,6 +46,7 @@ impl Planner {
         Some(Members {
             filter: Some(ScalarExpr::And(filter)),
             parameters: self.exprs(&parameters),
+            has_own_rows: !family.root().is_partitioned(),
             reads: reads?,
         })
     }

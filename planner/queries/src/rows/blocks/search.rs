@@ -1,7 +1,7 @@
 //! Plans the step that reads a vector index.
 
 use cortex_row_executor::plan::Search;
-use cortex_shard_api::ScalarExpr;
+use cortex_shard_api::{ScalarExpr, key::storage_prefix};
 
 use super::{Join, Planner, can_travel};
 use crate::rows::{
@@ -46,6 +46,13 @@ impl Planner {
                 may_reject = true;
             }
         }
+        let key = registers.end - 2;
+        // The last column of a family is `tableoid`, which its rows do not contain.
+        let stored = registers.start..key - usize::from(relation.family.is_some());
+        let members = relation.family.iter().filter(|_| self.read.contains_key(&stored.end));
+        let table_oids = members.flat_map(|it| it.members()).map(|it| &it.descriptor);
+        let table_oids =
+            table_oids.map(|it| (storage_prefix(it.storage).to_vec(), it.oid)).collect();
         let search = Search {
             index: nearest.index,
             vector: self.expr(&nearest.vector),
@@ -53,18 +60,12 @@ impl Planner {
             parameters: self.exprs(&parameters),
             distance_max: nearest.radius.as_ref().map(|it| self.expr(&it.1)),
             may_reject,
+            table_oids,
         };
-        let key = registers.end - 2;
-        // The rows of a search do not contain `tableoid`, which is the last column of a family.
-        (relation.family.is_none() || !self.read.contains_key(&(key - 1))).then_some(())?;
         let source = Source::Table(TableAccess {
             table: table.clone(),
             shards: table.written_shards(),
-            columns: self
-                .read
-                .range(registers.start..key)
-                .map(|it| it.0 - registers.start)
-                .collect(),
+            columns: self.read.range(stored).map(|it| it.0 - registers.start).collect(),
             columns_after_search: None,
             needs_identity: self.read.contains_key(&key),
             extent: Extent::Narrow,
