@@ -1,5 +1,5 @@
-//! Collations, operators and text search objects that users define. They have a schema and an owner, but no
-//! privileges.
+//! Collations, operators and text search objects that users define. They have a schema and an
+//! owner, but no privileges.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
 //! A client of PostgreSQL's logical replication protocol, which tokio-postgres lacks, and a
 //! connection that passes on every message of the server.
 //!
-//! Subscriptions, `cortexdb import` and `cortexdb sql` use it. It depends on no other CortexDB crate.
+//! Subscriptions, `cortexdb import` and `cortexdb sql` use it. It depends on no other CortexDB
+//! crate.
 
 #![doc(hidden)]
 

@@ -129,7 +129,8 @@ pub struct RequestContext {
     /// every shard spares the same one.
     #[serde(default, with = "Since::<14>")]
     pub waits_across_shards: bool,
-    /// The time of a device's edit, which rows of synced tables store instead of `statement_micros`.
+    /// The time of a device's edit, which rows of synced tables store instead of
+    /// `statement_micros`.
     #[serde(default, with = "Since::<14>")]
     pub edited_micros: Option<i64>,
     /// Lets `open_snapshot` leave its work to the first `get` or `scan_rows`, which saves a round

@@ -25,7 +25,8 @@ pub struct Published {
     /// Set if a publication sends this kind of change, and a subscriber could not find the row.
     pub update_refusal: Option<Refusal>,
     pub delete_refusal: Option<Refusal>,
-    /// The primary key if a publication has `sync = true`, and else empty. Rows then store edit times.
+    /// The primary key if a publication has `sync = true`, and else empty. Rows then store edit
+    /// times.
     #[serde(default)]
     pub sync_key: Vec<usize>,
 }

@@ -99,7 +99,8 @@ pub struct NearestSearch {
     /// At most `NEAREST_QUERIES_MAX`.
     pub queries: Vec<NearestQuery>,
     pub effort: SearchEffort,
-    /// The partitions to search in place of the table. The answer has the nearest of all their rows.
+    /// The partitions to search in place of the table. The answer has the nearest of all their
+    /// rows.
     #[serde(with = "Since::<14>")]
     pub partitions: Vec<SearchedPartition>,
 }

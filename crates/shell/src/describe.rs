@@ -28,7 +28,8 @@ const KIND: &str = "CASE CASE n.nspname WHEN 'cortex' THEN 'v' ELSE c.relkind::t
     WHEN 'i' THEN 'index' WHEN 'I' THEN 'partitioned index' WHEN 'c' THEN 'composite type' \
     ELSE 'relation' END";
 
-/// The condition that no extension owns the function `p`. Hundreds of those are built into `public`.
+/// The condition that no extension owns the function `p`. Hundreds of those are built into
+/// `public`.
 const IS_USER_FUNCTION: &str = "p.oid NOT IN (SELECT objid FROM pg_catalog.pg_depend \
     WHERE deptype = 'e' AND classid = 'pg_catalog.pg_proc'::regclass)";
 

@@ -1,7 +1,7 @@
 //! Rejects text that the server would convert from the wrong encoding.
 //!
-//! The shell reads and writes UTF-8. ASCII and COPY data also work in another client encoding, which
-//! a dump of a LATIN1 database sets.
+//! The shell reads and writes UTF-8. ASCII and COPY data also work in another client encoding,
+//! which a dump of a LATIN1 database sets.
 
 use crate::failure::{Result, invalid};
 

@@ -175,8 +175,8 @@ impl Server {
         Ok(filled.ok().transpose()?.is_some())
     }
 
-    /// Runs a query that the user has not typed. Cancels it if it is slow, and returns no rows if it
-    /// fails. Notifications go to `notified`.
+    /// Runs a query that the user has not typed. Cancels it if it is slow, and returns no rows if
+    /// it fails. Notifications go to `notified`.
     pub fn look_up(&mut self, sql: &str, notified: &mut Vec<String>) -> Result<Vec<Row>> {
         self.send_query(sql)?;
         let (mut rows, mut is_canceled) = (Vec::new(), false);

@@ -233,8 +233,8 @@ fn with_radix(text: &str) -> Option<Token> {
     Some(Token::Number(value.to_string(), false))
 }
 
-/// Joins the parts of an operator that sqlparser does not know, such as `===`. A part that can begin
-/// an operand stays apart, as in earlier releases.
+/// Joins the parts of an operator that sqlparser does not know, such as `===`. A part that can
+/// begin an operand stays apart, as in earlier releases.
 pub(super) fn join_operators(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let symbol = |token: &Token| match token {
         Token::Whitespace(_)

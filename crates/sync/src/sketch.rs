@@ -24,8 +24,8 @@ struct Cell {
 
 pub struct Sketch(Vec<Cell>);
 
-/// Hashes the values of a row with their column numbers. NULLs do not count, so a new column without
-/// values changes no hash.
+/// Hashes the values of a row with their column numbers. NULLs do not count, so a new column
+/// without values changes no hash.
 pub fn row_hash<'v>(values: impl Iterator<Item = (u16, Option<&'v str>)>) -> u64 {
     let mut bytes = Vec::new();
     for (number, value) in values.filter_map(|(number, value)| Some((number, value?))) {

@@ -40,8 +40,8 @@ impl RangeType {
         (RangeType::Date, RangeType::DateMulti, SqlType::Date),
     ];
 
-    /// Returns the OIDs that a new range type can have, starting at an arbitrary one. There are none
-    /// if the subtype is not built in.
+    /// Returns the OIDs that a new range type can have, starting at an arbitrary one. There are
+    /// none if the subtype is not built in.
     pub fn possible_oids(subtype: SqlType, start: u32) -> impl Iterator<Item = Oid> {
         let serials = (0..FIELD_VALUES).filter(move |_| subtype.oid() < FIELD_VALUES);
         serials.map(move |step| {

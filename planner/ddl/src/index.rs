@@ -103,8 +103,8 @@ impl Ddl<'_> {
         Ok(())
     }
 
-    /// Returns a new index, and stores its properties in the table. `excludes` has the operators of an
-    /// EXCLUDE constraint. `name` receives the joined names of the keys.
+    /// Returns a new index, and stores its properties in the table. `excludes` has the operators of
+    /// an EXCLUDE constraint. `name` receives the joined names of the keys.
     pub(crate) fn ordered_index(
         &mut self,
         table: &mut Table,

@@ -1,7 +1,8 @@
 //! Tablespaces, which have no effect: each process stores all of its data in one directory.
 //!
 //! A relation stores the name of its tablespace for dumps. A schema may name a tablespace that an
-//! administrator would have created, so any name is valid, and a tablespace exists while it is in use.
+//! administrator would have created, so any name is valid, and a tablespace exists while it is in
+//! use.
 
 use cortex_query_planner::{
     PlanError,

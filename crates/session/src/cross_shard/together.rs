@@ -1,7 +1,7 @@
 //! Runs the checks of many constraints in rounds, with one request to each shard per round.
 //!
-//! Each partition has constraints of its own. Their checks are written as if each ran alone: a check
-//! waits at its next request until all others have reached theirs.
+//! Each partition has constraints of its own. Their checks are written as if each ran alone: a
+//! check waits at its next request until all others have reached theirs.
 
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, task::Poll};
 
@@ -22,7 +22,8 @@ const KEYS_MAX: usize = 1 << 16;
 pub(super) type Round = BTreeMap<(ShardId, bool), Vec<(CheckStep, oneshot::Sender<CheckAnswer>)>>;
 
 impl Prober {
-    /// Runs checks, each given with the number of its keys. They must concern different constraints.
+    /// Runs checks, each given with the number of its keys. They must concern different
+    /// constraints.
     pub async fn together<T, F: Future<Output = Result<T, PgError>>>(
         &self,
         checks: Vec<(usize, F)>,

@@ -43,8 +43,8 @@ pub(crate) struct TableLocks<'t> {
 /// A shard, the tables of its request, and the positions of their rows.
 pub(crate) type ShardLocks<'t> = (ShardId, Vec<TableLocks<'t>>, Vec<usize>);
 
-/// Groups rows by the member of a family that stores them. The members have the order in which writes
-/// lock them, which avoids deadlocks.
+/// Groups rows by the member of a family that stores them. The members have the order in which
+/// writes lock them, which avoids deadlocks.
 pub(crate) fn by_table<'t>(
     storing: impl Fn(&[u8]) -> (usize, &'t Arc<TableDescriptor>),
     targets: Vec<Target>,
@@ -76,8 +76,8 @@ pub(crate) fn by_shard(targets: Targets<'_>, strength: LockStrength) -> Vec<Shar
     shards.into_iter().map(|(shard, (tables, positions))| (shard, tables, positions)).collect()
 }
 
-/// Locks rows for a query, and returns the outcomes with their positions, in the order of the shards.
-/// The later shards are missing after a changed row.
+/// Locks rows for a query, and returns the outcomes with their positions. Those of the later shards
+/// are missing after a changed row.
 pub(crate) async fn lock_rows(
     session: &mut Session,
     mut shards: Vec<ShardLocks<'_>>,
@@ -145,7 +145,8 @@ async fn lock_on_shards(
 }
 
 /// Runs SKIP LOCKED on parents of children on other shards. The writers of these children are found
-/// only after the locks are taken. If there are any, the other rows are locked again without theirs.
+/// only after the locks are taken. If there are any, the other rows are locked again without
+/// theirs.
 async fn lock_unless_referenced(
     session: &mut Session,
     mut shards: Vec<ShardLocks<'_>>,

@@ -1,4 +1,5 @@
-//! Runs a vector or BM25 search on a partitioned table. Each shard merges the rows of its partitions.
+//! Runs a vector or BM25 search on a partitioned table. Each shard merges the rows of its
+//! partitions.
 
 use std::collections::BTreeMap;
 

@@ -37,7 +37,8 @@ pub(crate) fn is_increment(ast: &Ast) -> bool {
     matches!(parsed.statement.node, Statement::KeyValue { command: KeyValue::Incr { .. }, .. })
 }
 
-/// Runs work to its end even if the calling statement is cancelled, so that it closes its connections.
+/// Runs work to its end even if the calling statement is cancelled, so that it closes its
+/// connections.
 async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, PgError>> + Send + 'static,
 ) -> Result<T, PgError> {

@@ -31,7 +31,8 @@ pub(crate) struct Cascade {
     statement: KeyStatement,
     /// For RESTRICT, the error if the statement finds a child.
     violation: Option<Box<ShardError>>,
-    /// The keys that cross shards, one for each partition, until their children have been looked for.
+    /// The keys that cross shards, one for each partition, until their children have been looked
+    /// for.
     unprobed: Vec<ForeignKey>,
     /// False while the statement is known to have no effect.
     is_needed: bool,
@@ -130,7 +131,8 @@ impl Cascade {
         Ok(Cascade::of_keys(catalog, keys))
     }
 
-    /// As in PostgreSQL, the statement names the table that declares the key, and fires its triggers.
+    /// As in PostgreSQL, the statement names the table that declares the key, and fires its
+    /// triggers.
     fn of(
         [child, declaring]: [&Table; 2],
         key: &ForeignKeyDescriptor,

@@ -18,8 +18,8 @@ const DELETED_ROW_BYTES: usize = 32 << 10;
 
 /// The buffered rows for one shard, which one request sends.
 pub(super) struct Batch<T> {
-    /// By ascending position in `Family::members`. That of a plain table is 0. An entry remains after
-    /// its rows are sent, because a table with several requests may need a final one.
+    /// By ascending position in `Family::members`. That of a plain table is 0. An entry remains
+    /// after its rows are sent, because a table with several requests may need a final one.
     pub tables: Vec<(usize, Outgoing<T>)>,
     pub bytes: usize,
     is_full: bool,

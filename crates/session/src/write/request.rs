@@ -190,8 +190,8 @@ impl Scope<'_> {
         Ok(outcome)
     }
 
-    /// Like `send_request`, for the operations on several tables. The last outcome is `Retry` if some
-    /// are missing.
+    /// Like `send_request`, for the operations on several tables. The last outcome is `Retry` if
+    /// some are missing.
     pub(super) async fn send_requests(
         &mut self,
         shard: ShardId,

@@ -1,7 +1,7 @@
 //! Sends the rows that a `RowWriter` has admitted.
 //!
-//! A batch takes one request for each shard, also if its rows belong to many members of a family. The
-//! rows of a shard are written in the statement's order.
+//! A batch takes one request for each shard, also if its rows belong to many members of a family.
+//! The rows of a shard are written in the statement's order.
 
 use std::collections::{BTreeMap, BTreeSet};
 

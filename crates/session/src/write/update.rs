@@ -260,8 +260,8 @@ impl<F: Sync> FoundSender<'_, F> {
         Ok(if is_done { Attempt::Done(self.written) } else { Attempt::Retry })
     }
 
-    /// Sends final requests to several shards at once. They wait for no lock, because statements avoid
-    /// deadlocks by locking the shards in order. The next attempt does that.
+    /// Sends final requests to several shards at once. They wait for no lock, because statements
+    /// avoid deadlocks by locking the shards in order. The next attempt does that.
     async fn send_together<T: Item>(
         &mut self,
         scope: &mut Scope<'_>,

@@ -128,7 +128,8 @@ fn split(row: &[u8]) -> Option<(&[u8], impl Iterator<Item = Option<Field<'_>>>)>
     Some((&row[..offsets_at], fields))
 }
 
-/// Returns the writer's token of a row with references, which lies between its fields and its trailer.
+/// Returns the writer's token of a row with references, which lies between its fields and its
+/// trailer.
 fn tail(row: &[u8]) -> Option<&[u8]> {
     let (row, trailer) = row.split_last_chunk::<TRAILER_LEN>()?;
     let variable_at = (&trailer[WIDE..]).get_u32_le() as usize;

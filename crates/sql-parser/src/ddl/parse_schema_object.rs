@@ -1,4 +1,5 @@
-//! Parses the commands for collations, operators and text search objects, and their lists of options.
+//! Parses the commands for collations, operators and text search objects, and their lists of
+//! options.
 
 use sqlparser::tokenizer::Token;
 

@@ -1,4 +1,5 @@
-//! Parses tablespaces. Each process stores all of its data in one directory, so they have no effect.
+//! Parses tablespaces. Each process stores all of its data in one directory, so they have no
+//! effect.
 
 use sqlparser::tokenizer::Token;
 

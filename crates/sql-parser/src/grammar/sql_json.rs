@@ -1,6 +1,7 @@
 //! The syntax of SQL/JSON, which becomes calls of `cortex_json_*` (docs/adr/0063).
 //!
-//! A call without any clause stays an ordinary call, because schemas define functions of these names.
+//! A call without any clause stays an ordinary call, because schemas define functions of these
+//! names.
 
 use sqlparser::{
     ast::{

@@ -1,4 +1,5 @@
-//! Values of the extensions cube and earthdistance, stored as their output text, such as `(1, 2),(3, 4)`.
+//! Values of the extensions cube and earthdistance, stored as their output text, such as
+//! `(1, 2),(3, 4)`.
 
 use std::cmp::Ordering;
 
@@ -167,9 +168,9 @@ impl TypeModule for Cubes {
         reader.end().and_then(|()| cube.datum(ty))
     }
 
-    /// Equal cubes have equal keys. A corner sorts as if it had a 0 in all further dimensions, which
-    /// is the order of `compare` for points, and for cubes with equally many dimensions. For other
-    /// cubes `compare` is not transitive, as in PostgreSQL.
+    /// Equal cubes have equal keys. A corner sorts as if it had a 0 in all further dimensions,
+    /// which is the order of `compare` for points, and for cubes with equally many dimensions. For
+    /// other cubes `compare` is not transitive, as in PostgreSQL.
     fn encode_key(&self, value: &str, out: &mut Vec<u8>) {
         let (spans, mut key) =
             (Cube::parse(value).map(|it| it.spans()).unwrap_or_default(), Vec::new());

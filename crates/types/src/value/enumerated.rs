@@ -23,8 +23,8 @@ const END: char = '\u{1}';
 /// In the order of their bytes.
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Identity of an enum or range type in a `SqlType`. Types with the same OID are equal, regardless of
-/// renames.
+/// Identity of an enum or range type in a `SqlType`. Types with the same OID are equal, regardless
+/// of renames.
 pub struct EnumType {
     pub oid: u32,
     pub name: &'static str,

@@ -65,8 +65,8 @@ fn lanes_where(holds: impl Fn(usize) -> bool) -> u32 {
     (0..LANES).fold(0, |all, lane| all | u32::from(holds(lane)) << lane)
 }
 
-/// Estimates from a list's first block how many of its entries are within the limit, which leaves out
-/// the centroid's score.
+/// Estimates from a list's first block how many of its entries are within the limit, which leaves
+/// out the centroid's score.
 pub(super) fn count_within(
     list: &List,
     segment: &Segment,

@@ -29,8 +29,8 @@ impl Binder<'_> {
         Ok((bound, domains))
     }
 
-    /// Records the domain at an output position of a select list or of a row of VALUES, if the caller
-    /// collects them.
+    /// Records the domain at an output position of a select list or of a row of VALUES, if the
+    /// caller collects them.
     pub(crate) fn note_item_domain<T>(
         &mut self,
         list: &[T],
@@ -48,7 +48,8 @@ impl Binder<'_> {
     }
 }
 
-/// Returns the domain that all branches of a set operation and all rows of VALUES have at a position.
+/// Returns the domain that all branches of a set operation and all rows of VALUES have at a
+/// position.
 fn output_domain(
     items: &HashMap<(usize, usize), Oid>,
     body: &SetExpr,

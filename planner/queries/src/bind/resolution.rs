@@ -155,7 +155,8 @@ pub struct Resolution {
     pub output_types: Vec<SqlType>,
     /// The user-defined routine of each call, by the position of its name.
     pub routines: HashMap<Span, CalledRoutine>,
-    /// The function of each user's operator and the types of its operands, by the address of the left one.
+    /// The function of each user's operator and the types of its operands, by the address of the
+    /// left one.
     pub(crate) operators: HashMap<usize, (Support, CalledRoutine)>,
     /// The relation of each name that is no WITH query, by the position of the name.
     pub sources: HashMap<Span, Source>,

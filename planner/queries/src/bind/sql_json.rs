@@ -131,7 +131,8 @@ impl Binder<'_> {
                     *default = self.coerce(default.clone(), ty.ty.into(), CastContext::Explicit)?;
                 }
                 if ty != ty.ty.into() {
-                    // ON ERROR also handles a value that is too long, so the function needs the limit.
+                    // ON ERROR also handles a value that is too long, so the function needs the
+                    // limit.
                     args.extend([
                         text(""),
                         TypedExpr::literal(Datum::Int4(ty.typmod), SqlType::Int4),
@@ -156,8 +157,8 @@ impl Binder<'_> {
         self.coerce(value, ty.into(), CastContext::Explicit)
     }
 
-    /// Returns the aggregate that computes JSON_ARRAYAGG or JSON_OBJECTAGG, and the type of the result.
-    /// `args` are the clauses, the type and the aggregated values.
+    /// Returns the aggregate that computes JSON_ARRAYAGG or JSON_OBJECTAGG, and the type of the
+    /// result. `args` are the clauses, the type and the aggregated values.
     pub(super) fn json_aggregate(
         &mut self,
         form: &str,

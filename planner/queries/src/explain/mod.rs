@@ -172,8 +172,8 @@ impl Explain {
         has(&self.root)
     }
 
-    /// Notes that a sort has replaced a vector search. Without a warning from the binder, the search
-    /// has given up its index while it ran.
+    /// Notes that a sort has replaced a vector search. Without a warning from the binder, the
+    /// search has given up its index while it ran.
     #[doc(hidden)]
     pub fn warn_of_sort(&mut self, warning: Option<&str>) {
         let warning =

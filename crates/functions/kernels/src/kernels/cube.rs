@@ -151,7 +151,8 @@ fn coordinate(Cube(spans): &Cube, index: i64) -> Result<Datum> {
     }
 }
 
-/// Counts the lower and the upper bound of each dimension in turn. A negative index negates the result.
+/// Counts the lower and the upper bound of each dimension in turn. A negative index negates the
+/// result.
 fn nth_bound(value: &Datum, index: i64) -> Result<Datum> {
     if index == 0 {
         return error(ValueErrorKind::ArraySubscript, "zero cube index is not defined");
@@ -171,7 +172,8 @@ fn subset(Cube(spans): &Cube, dimensions: &[Datum]) -> Result<Datum> {
     of_spans(dimensions.iter().map(span).collect::<Result<Vec<_>>>()?)
 }
 
-/// Moves each bound outward by `radius`. A positive radius also adds dimensions up to `n_dimensions`.
+/// Moves each bound outward by `radius`. A positive radius also adds dimensions up to
+/// `n_dimensions`.
 pub(super) fn enlarge(value: &Datum, radius: f64, n_dimensions: i64) -> Result<Datum> {
     let mut spans = spans(value)?;
     if radius > 0.0 {

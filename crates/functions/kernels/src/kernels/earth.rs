@@ -44,7 +44,8 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     scalar(&["geo_distance"], |_, args| miles_between(args)),
 ];
 
-/// Converts a straight distance to the distance on the surface. As in SQL, NaN is the largest number.
+/// Converts a straight distance to the distance on the surface. As in SQL, NaN is the largest
+/// number.
 fn arc_of_chord(chord: f64) -> f64 {
     let sine = if chord < 0.0 { 0.0 } else { (chord / (2.0 * EARTH_RADIUS)).min(1.0) };
     2.0 * EARTH_RADIUS * sine.asin()

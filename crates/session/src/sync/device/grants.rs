@@ -14,8 +14,8 @@ fn grantee(catalog: &Catalog, role: Oid) -> String {
     if role == EVERYBODY { "PUBLIC".to_owned() } else { in_quotes(&catalog.role_name(role)) }
 }
 
-/// Returns the statements that give the table `new` of the catalog `after` the privileges that `old`
-/// had `before`. Columns are matched by number within one cluster, and else by name.
+/// Returns the statements that give the table `new` of the catalog `after` the privileges that
+/// `old` had `before`. Columns are matched by number within one cluster, and else by name.
 pub(super) fn statements(
     [before, after]: [&Catalog; 2],
     [old, new]: [&Table; 2],

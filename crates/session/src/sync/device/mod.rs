@@ -28,8 +28,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Interval between two background rounds that report the contact and recheck policies.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A subscription's state in schema `cortex_sync` has a number. Its slot name is this prefix and the
-/// number, because pg_dump preserves that name, unlike the OID.
+/// A subscription's state in schema `cortex_sync` has a number. Its slot name is this prefix and
+/// the number, because pg_dump preserves that name, unlike the OID.
 const SLOT_PREFIX: &str = "sync_";
 
 pub(crate) fn new_slot_name() -> String {

@@ -309,8 +309,8 @@ impl Round<'_> {
     }
 }
 
-/// Applies a queued update to the cluster's row, so that the local edit stays visible. Returns `None`
-/// for other edits: the local row then stays until they are pushed.
+/// Applies a queued update to the cluster's row, so that the local edit stays visible. Returns
+/// `None` for other edits: the local row then stays until they are pushed.
 fn rebase(table: &Table, types: &[SqlType], mut row: Row, edit: &Edit) -> Option<Row> {
     let (old, new) = edit.old.as_ref().zip(edit.new.as_ref())?;
     if table.key.iter().any(|it| new.contains_key(it)) {

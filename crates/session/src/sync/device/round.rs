@@ -22,8 +22,8 @@ const RESTARTS_MAX: usize = 20;
 
 #[derive(Clone, Copy)]
 pub(super) enum Task {
-    /// With `waits`, the round pulls every earlier commit. With `checks`, it reports the contact, and
-    /// compares the keys of restricted tables.
+    /// With `waits`, the round pulls every earlier commit. With `checks`, it reports the contact,
+    /// and compares the keys of restricted tables.
     Sync {
         waits: bool,
         checks: bool,
@@ -51,8 +51,8 @@ pub(super) struct Progress {
     pub work: BTreeMap<u32, Work>,
     /// The parts of the schema that the device could not create.
     pub warnings: BTreeMap<u32, Vec<String>>,
-    /// The tables that local objects keep from following the cluster, each with a warning. They keep
-    /// their old definitions, and are not pulled.
+    /// The tables that local objects keep from following the cluster, each with a warning. They
+    /// keep their old definitions, and are not pulled.
     #[serde(default)]
     pub held: BTreeMap<u32, String>,
 }

@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// Lets one transaction at a time write synced tables. Edits then commit in the order of their IDs,
-/// and a pull sees all edits of the rows that it replaces. Unlike an advisory lock, a row lock takes
-/// part in the detection of deadlocks with the application's rows.
+/// and a pull sees all edits of the rows that it replaces. Unlike an advisory lock, a row lock
+/// takes part in the detection of deadlocks with the application's rows.
 pub(super) const LOCK_WRITERS: &str = "id FROM cortex_sync.writer_lock WHERE id = 1 FOR UPDATE";
 
 /// The names and events of a table's triggers. All call one function.
@@ -93,7 +93,8 @@ impl Round<'_> {
                     "Enable them, or drop the table to copy it again.",
                 )
             } else if !catalog.is_superuser(local.owner) {
-                // A superuser writes the pulled rows, and would run the owner's triggers and checks.
+                // A superuser writes the pulled rows, and would run the owner's triggers and
+                // checks.
                 ("its owner is not a superuser", "Use GRANT instead of ALTER TABLE ... OWNER TO.")
             } else if local.descriptor.shards() != Vec::from_iter(home) {
                 ("it is not on the shard of schema cortex_sync", "Use cortex.move_schema().")
@@ -249,7 +250,8 @@ impl Round<'_> {
         self.own.execute(sql, &[self.subscription.clone(), value(table)]).await.map(drop)
     }
 
-    /// Runs a statement that the table can do without. Returns its error, unless a retry could help.
+    /// Runs a statement that the table can do without. Returns its error, unless a retry could
+    /// help.
     async fn optional(&mut self, sql: &str) -> Result<Option<PgError>, PgError> {
         self.own.command("SAVEPOINT optional").await?;
         let error = match self.own.command(sql).await {

@@ -1,5 +1,5 @@
-//! Lists the rows that the foreign key actions of pushed deletes have changed, if the device has not
-//! seen them.
+//! Lists the rows that the foreign key actions of pushed deletes have changed, if the device has
+//! not seen them.
 //!
 //! The search runs after the deletes and before their commit. The transaction then holds the locks
 //! of all those rows, and a second session still reads their old values.

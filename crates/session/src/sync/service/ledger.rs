@@ -1,7 +1,7 @@
 //! Records which edits of a device are applied, so that each takes effect once.
 //!
-//! As for subscriptions, an `Intent` is stored before a commit, and each shard stores a receipt with
-//! its rows. Asking for a receipt also aborts a late commit, so the answers are final.
+//! As for subscriptions, an `Intent` is stored before a commit, and each shard stores a receipt
+//! with its rows. Asking for a receipt also aborts a late commit, so the answers are final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,8 @@ use crate::sync::{
 /// A copy of a data directory repeats its edits if the original has pushed from more starts since.
 const STREAMS_MAX: usize = 256;
 
-/// The conflicts that the cluster keeps for each device, which has its own list. One push has fewer.
+/// The conflicts that the cluster keeps for each device, which has its own list. One push has
+/// fewer.
 const CONFLICTS_MAX: i64 = 20_000;
 
 #[derive(Default, Serialize, Deserialize)]

@@ -1,8 +1,8 @@
 //! Passes the rows of a row-wise write to one `RowWriter` for each member.
 //!
 //! A member's writer fires its row triggers and runs its referential actions. The root's writer counts
-//! the rows, and keeps them for RETURNING and its transition tables. It also holds the unsent rows of
-//! all members, so they stay in the statement's order.
+//! the rows, and keeps them for RETURNING and its transition tables. It also holds the unsent rows
+//! of all members, so they stay in the statement's order.
 
 use std::{
     collections::{HashSet, btree_map::Entry},

@@ -1,8 +1,8 @@
 //! JSON_VALUE, JSON_QUERY and JSON_EXISTS (docs/adr/0063).
 //!
 //! The arguments are the clauses as SQL, a NULL of the result's type, the document, the path, the
-//! defaults ON EMPTY and ON ERROR, and the names and values of PASSING. A last variable with an empty
-//! name is the modifier of the result's type.
+//! defaults ON EMPTY and ON ERROR, and the names and values of PASSING. A last variable with an
+//! empty name is the modifier of the result's type.
 
 use cortex_shard_api::{
     Datum, SqlType, TypeMod, ValueError, ValueErrorKind,
