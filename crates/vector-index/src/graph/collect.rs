@@ -153,15 +153,13 @@ impl Graph {
         for id in (0..self.store.n_slots()).filter(|&id| is_orphan(id)) {
             let mut near = self.around(slots, id, 0);
             near.sort_by(|&a, &b| slots.rank_between(id, a).total_cmp(&slots.rank_between(id, b)));
-            let anywhere = 0..self.store.n_slots();
-            let parent = near.into_iter().chain(anywhere).find(|&node| {
-                node != id
-                    && is_linkable(slots, node)
+            let parent = self.possible_parents(id, near.into_iter()).find(|&(node, max)| {
+                is_linkable(slots, node)
                     && !is_below(slots, node, id)
-                    && self.reserve_child(slots, node, self.store.options.m as u32)
+                    && self.reserve_child(slots, node, max)
             });
             // The root is never below anything, but may have no room; then the tree has another node that has.
-            let parent = parent.unwrap_or_else(|| self.root.load(Acquire));
+            let parent = parent.map_or_else(|| self.root.load(Acquire), |it| it.0);
             slots.set_parent(id, parent);
             self.link_back(slots, id, parent, 0);
             self.link_back(slots, parent, id, 0);

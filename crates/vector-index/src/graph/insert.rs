@@ -10,6 +10,7 @@ use super::{
 use crate::{
     error::Result,
     index::Applied,
+    options::Metric,
     quantize::Probe,
     store::slots::{Kind, NONE, Slots},
 };
@@ -181,23 +182,37 @@ impl Graph {
     ) -> Option<u32> {
         let m = self.store.options.m as u32;
         for _ in 0..ADOPTIONS_MAX {
-            // Half of the links are reserved for near neighbours, so that the tree does not crowd
-            // them out. Only if no other node has capacity may children take all links except the
-            // parent link.
-            for children_max in [m, 2 * m - 1] {
+            // Only if no other node has capacity may children take all links except the parent link.
+            for least_max in [0, 2 * m - 1] {
                 let near = chosen.iter().chain(nearest).map(|&(_, node)| node);
-                let anywhere = (0..self.store.n_slots()).filter(|&node| node != id);
-                let parent = near
-                    .chain(anywhere)
-                    .find(|&node| self.reserve_child(slots, node, children_max));
-                if parent.is_some() {
-                    return parent;
+                let parent = self
+                    .possible_parents(id, near)
+                    .find(|&(node, max)| self.reserve_child(slots, node, max.max(least_max)));
+                if let Some((parent, _)) = parent {
+                    return Some(parent);
                 }
             }
             // The first nodes of a graph may be full of nodes that others are about to link.
             std::thread::yield_now();
         }
         None
+    }
+
+    /// Returns the `near` nodes and then all others, each with a limit of its children. The limit
+    /// keeps the tree from crowding out the links to near neighbours.
+    pub(super) fn possible_parents(
+        &self,
+        id: u32,
+        near: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = (u32, u32)> {
+        let m = self.store.options.m as u32;
+        // By inner product, a few long vectors are near all nodes, and need their links for each
+        // other.
+        let is_skewed = self.store.options.metric == Metric::InnerProduct;
+        let near = near.map(move |node| (node, if is_skewed { m.div_ceil(8) } else { m }));
+        // The first slots are likely to be full.
+        let anywhere = (id / 2..self.store.n_slots()).chain(0..id / 2).map(move |node| (node, m));
+        near.chain(anywhere).filter(move |it| it.0 != id)
     }
 
     pub(super) fn reserve_child(&self, slots: &Slots, node: u32, children_max: u32) -> bool {

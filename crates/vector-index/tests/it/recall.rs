@@ -85,6 +85,8 @@ fn graph_finds_95_percent_of_vectors_that_are_far_from_the_origin() {
         (Cosine, Element::F32, (32, 2.0, 0.1)),
         (Cosine, Element::F16, (32, 2.0, 0.1)),
         (InnerProduct, Element::F32, (8, 100.0, 1.0)),
+        (InnerProduct, Element::F32, (2, 48.8, 0.1)),
+        (InnerProduct, Element::F32, (64, 3.0, 3.0)),
     ] {
         let mut vectors = |n: usize| {
             let mut value = || center + width * rng.random::<f32>();
@@ -94,9 +96,7 @@ fn graph_finds_95_percent_of_vectors_that_are_far_from_the_origin() {
         let data = Data { vectors: vectors(3_000), queries: vectors(50), truth, filters, is_real };
         let index = built(&Options { element, ..Options::new(dim, metric) }, &data);
         let found = recall_at_10(&*index, &data.queries, Filter::All);
-        // The inner product is no distance, so its graph finds less on such data without codes too.
-        let wanted = if metric == InnerProduct { 0.85 } else { 0.95 };
-        assert!(found >= wanted, "{metric:?} of {element:?} around {center}: recall is {found}");
+        assert!(found >= 0.95, "{metric:?} of {element:?} around {center}: recall is {found}");
     }
 }
 

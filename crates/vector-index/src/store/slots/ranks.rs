@@ -180,8 +180,9 @@ impl Slots {
             // The last three are squares of distances in a Euclidean space, too.
             Metric::L2 | Metric::L1 | Metric::Hamming | Metric::Jaccard => between * slack >= rank,
             Metric::Cosine => (1.0 + between) * slack >= 1.0 + rank,
-            // Not a distance: there is nothing to multiply.
-            Metric::InnerProduct => between >= rank,
+            // Not a distance, so there is nothing to multiply. One long vector covers nearly all
+            // candidates, and any slack therefore fills the list with the best of them.
+            Metric::InnerProduct => slack > 1.0 || between >= rank,
         }
     }
 
