@@ -330,7 +330,12 @@ impl Settings {
     pub(crate) fn define_custom(&mut self, name: &str) -> Result<(), PgError> {
         let lower = name.to_ascii_lowercase();
         if !is_custom(&lower) {
-            return Err(unrecognized(name));
+            let Some((prefix @ ("hnsw" | "ivfflat"), _)) = lower.split_once('.') else {
+                return Err(unrecognized(name));
+            };
+            let message = format!("invalid configuration parameter name \"{name}\"");
+            let detail = format!("\"{prefix}\" is a reserved prefix.");
+            return Err(PgError::new(SqlState::INVALID_NAME, message).with_detail(detail));
         }
         if self.custom.len() >= CUSTOM_MAX && !self.custom.contains(&lower) {
             // Only names that have a value count toward the limit.

@@ -198,6 +198,14 @@ impl Cursor<'_, '_> {
                     return Err(unknown_parameter(name));
                 }
                 pattern_class = Some(class.name);
+            } else if is_vector_class(&class.name) {
+                let message = format!(
+                    "operator class \"{}\" does not exist for access method \"{method}\"",
+                    class.name
+                );
+                return Err(ParseError::new(ParseErrorKind::UndefinedObject, message)
+                    .with_hint("Add USING hnsw or USING ivfflat.")
+                    .at(class.position));
             } else if !is_default_operator_class(&class.name) {
                 return Err(ParseError::unsupported(
                     format!("operator class \"{}\" is not supported", class.name),
@@ -363,6 +371,12 @@ fn is_default_operator_class(name: &str) -> bool {
         "xid8_ops",
     ];
     CLASSES.contains(&name)
+}
+
+/// True for a class of pgvector that orders by a distance.
+fn is_vector_class(name: &str) -> bool {
+    let metric = name.strip_suffix("_ops").and_then(|it| it.rsplit_once('_')).map(|it| it.1);
+    matches!(metric, Some("l1" | "l2" | "ip" | "cosine" | "hamming" | "jaccard"))
 }
 
 fn index_method(method: &str) -> ParseError {

@@ -21,17 +21,47 @@ const DIGITS_F32: i32 = 6;
 
 pub(crate) fn parse_f64(text: &str) -> Result<f64, ValueError> {
     let body = number_body(text, "double precision")?;
-    let value: f64 =
-        body.parse().map_err(|_| ValueError::invalid_text("double precision", text))?;
+    let value = body.parse().ok().or_else(|| parse_hexadecimal(body));
+    let value = value.ok_or_else(|| ValueError::invalid_text("double precision", text))?;
     check_range(value.is_infinite(), value == 0.0, body, "double precision")?;
     Ok(value)
 }
 
 pub(super) fn parse_f32(text: &str) -> Result<f32, ValueError> {
     let body = number_body(text, "real")?;
-    let value: f32 = body.parse().map_err(|_| ValueError::invalid_text("real", text))?;
+    let value: f32 = read_f32(body).ok_or_else(|| ValueError::invalid_text("real", text))?;
     check_range(value.is_infinite(), value == 0.0, body, "real")?;
     Ok(value)
+}
+
+/// Reads a number without a check of its range.
+pub(super) fn read_f32(body: &str) -> Option<f32> {
+    body.parse().ok().or_else(|| parse_hexadecimal(body).map(|it| it as f32))
+}
+
+/// Reads a number such as `-0x1.8p3`.
+#[cold]
+fn parse_hexadecimal(body: &str) -> Option<f64> {
+    let unsigned = body.strip_prefix(['+', '-']).unwrap_or(body);
+    let unsigned = unsigned.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
+    let (digits, exponent) = unsigned.split_once(['p', 'P']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    (whole.len() + fraction.len() > 0).then_some(())?;
+    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
+    let mut mantissa = 0_u64;
+    for digit in whole.chars().chain(fraction.chars()) {
+        let digit = u64::from(digit.to_digit(16)?);
+        if mantissa >> 60 == 0 {
+            mantissa = mantissa << 4 | digit;
+        } else {
+            // Further digits decide only how a tie is rounded.
+            (mantissa, exponent) = (mantissa | u64::from(digit != 0), exponent + 4);
+        }
+    }
+    // One power of two could overflow although the product does not.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    let value = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
+    Some(if body.starts_with('-') { -value } else { value })
 }
 
 /// Rejects syntax that Rust accepts but PostgreSQL does not.
@@ -45,9 +75,13 @@ fn number_body<'a>(text: &'a str, type_name: &str) -> Result<&'a str, ValueError
 
 /// 22003 where a finite number became infinite, or one with a digit other than 0 became zero.
 fn check_range(infinite: bool, zero: bool, body: &str, type_name: &str) -> Result<(), ValueError> {
-    let mantissa = body.split(['e', 'E']).next().unwrap_or(body);
-    let lost = (infinite && body.bytes().any(|byte| byte.is_ascii_digit()))
-        || (zero && mantissa.bytes().any(|byte| matches!(byte, b'1'..=b'9')));
+    let has_digit = || {
+        let marks = if body.contains(['x', 'X']) { ['p', 'P'] } else { ['e', 'E'] };
+        let mantissa = body.split(marks).next().unwrap_or(body);
+        mantissa.bytes().any(|byte| byte.is_ascii_hexdigit() && byte != b'0')
+    };
+    let lost =
+        (infinite && body.bytes().any(|byte| byte.is_ascii_digit())) || (zero && has_digit());
     if lost {
         return Err(ValueError::new(
             ValueErrorKind::OutOfRange,

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use half::f16;
 
-use super::{format_f32, spaces::is_space};
+use super::{float::read_f32, format_f32, spaces::is_space};
 use crate::{
     error::{ValueError, ValueErrorKind},
     types::SqlType,
@@ -62,7 +62,7 @@ impl<'a> Reader<'a> {
     /// A finite number; what has digits but is beyond the type is 22003.
     fn number(&mut self) -> Result<f32, ValueError> {
         let word = self.word();
-        let value: f32 = word.parse().map_err(|_| self.invalid())?;
+        let value = read_f32(word).ok_or_else(|| self.invalid())?;
         if value.is_infinite() && word.bytes().any(|byte| byte.is_ascii_digit()) {
             return Err(self.out_of_range(word));
         }
