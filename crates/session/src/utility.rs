@@ -11,7 +11,11 @@ use cortex_session_api::{
 
 use super::{
     copy::run_copy,
-    ddl::{analyze::run_analyze, reindex::renew_indexes, vacuum::vacuum},
+    ddl::{
+        analyze::run_analyze,
+        reindex::{move_indexes, renew_indexes},
+        vacuum::vacuum,
+    },
     notifications::{run_listen, run_notify, run_unlisten},
     plans::prepared::{run_deallocate, run_prepare},
     read::cursor::run_close,
@@ -42,6 +46,11 @@ pub(crate) async fn run_utility(
         Ast::Discard(target) => run_discard(session, *target).await,
         Ast::Maintenance { command: word, tables, schema, concurrently } => {
             run_maintenance(session, word, tables, schema.as_deref(), *concurrently).await
+        }
+        Ast::ReindexInto { tablespace, tables, schema, concurrently } => {
+            let schema = schema.as_deref();
+            let done = run_maintenance(session, "REINDEX", tables, schema, *concurrently).await?;
+            Box::pin(move_indexes(session, (tables, schema), tablespace)).await.map(|()| done)
         }
         Ast::Analyze(statement) => run_analyze(session, statement).await,
         Ast::Checkpoint => require_checkpoint(&session.catalog(), &session.settings)

@@ -53,6 +53,14 @@ pub enum Ast {
         /// True for REINDEX CONCURRENTLY.
         concurrently: bool,
     },
+    /// REINDEX with the option TABLESPACE.
+    #[doc(hidden)]
+    ReindexInto {
+        tablespace: String,
+        tables: Vec<Vec<String>>,
+        schema: Option<String>,
+        concurrently: bool,
+    },
     Checkpoint,
     /// An anonymous block of procedural code.
     Do {

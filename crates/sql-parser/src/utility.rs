@@ -480,12 +480,14 @@ pub(super) fn parse_rest(cursor: &Cursor<'_>) -> Result<ParsedText, ParseError> 
 
 /// `REINDEX [(options)] INDEX|TABLE [CONCURRENTLY] name`, and of all in a schema or database.
 fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
-    let mut concurrently = false;
+    let (mut concurrently, mut tablespace) = (false, None);
     if cursor.take(&Token::LParen) {
         for option in cursor.parenthesized()?.split(|it| it.token == Token::Comma) {
             let mut option = Cursor::new(cursor.sql, option);
             if option.take_word("concurrently") {
                 concurrently = boolean_option(&mut option)?;
+            } else if option.take_word("tablespace") {
+                tablespace = Some(option.string().map_or_else(|| option.identifier(), Ok)?);
             }
         }
     }
@@ -509,7 +511,10 @@ fn reindex(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {
         "system" => (Vec::new(), Some("pg_catalog".to_owned())),
         _ => (Vec::new(), None),
     };
-    Ok(Ast::Maintenance { command: "REINDEX", tables, schema, concurrently })
+    Ok(match tablespace {
+        Some(tablespace) => Ast::ReindexInto { tablespace, tables, schema, concurrently },
+        None => Ast::Maintenance { command: "REINDEX", tables, schema, concurrently },
+    })
 }
 
 fn anonymous_block(cursor: &mut Cursor<'_>) -> Result<Ast, ParseError> {

@@ -308,7 +308,9 @@ fn tablespaces_are_dumped_as_by_postgres() -> Result<()> {
         SET default_tablespace = fast; CREATE TABLE d (id int PRIMARY KEY);
         RESET default_tablespace; CREATE TABLE e (LIKE a INCLUDING INDEXES);
         ALTER MATERIALIZED VIEW ALL IN TABLESPACE fast SET TABLESPACE slow;
-        ALTER TABLE a ALTER u TYPE bigint; ALTER TABLE d SET TABLESPACE slow";
+        ALTER TABLE a ALTER u TYPE bigint; ALTER TABLE d SET TABLESPACE slow;
+        CREATE INDEX a_sum ON a ((u + v)) TABLESPACE slow; REINDEX TABLE a;
+        REINDEX (TABLESPACE slow) TABLE e; REINDEX (VERBOSE, TABLESPACE slow) INDEX a_uv";
     const PLACED: &str = "SELECT relname, spcname FROM pg_class c
         JOIN pg_tablespace t ON t.oid = reltablespace WHERE spcname !~ '^pg_'
         UNION ALL SELECT tablename, tablespace FROM pg_tables WHERE schemaname = 'public'
@@ -344,6 +346,9 @@ fn tablespaces_are_dumped_as_by_postgres() -> Result<()> {
     client
         .simple(&format!("ALTER TABLESPACE fast{id} RENAME TO quick; DROP TABLESPACE slow{id}"))?;
     assert_eq!(client.simple(used)?.text(), [[Some("quick".to_owned())]]);
+    client.simple("CREATE DATABASE other")?;
+    let other = Target { database: "other".to_owned(), ..server.target.clone() };
+    assert_eq!(Client::connect(&other)?.simple(used)?.text(), [[Some("quick".to_owned())]]);
     client.simple("CREATE ROLE stranger; SET ROLE stranger")?;
     assert_eq!(client.simple("DROP TABLESPACE quick").expect_err("no owner").code(), Some("42501"));
     admin.simple(&format!("DROP DATABASE {} WITH (FORCE)", theirs.database))?;

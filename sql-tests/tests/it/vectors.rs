@@ -247,6 +247,29 @@ fn index_that_fitted_in_memory_loads_after_a_restart() -> Result<()> {
 }
 
 #[test]
+fn reindex_of_a_partitioned_table_rebuilds_the_graphs_of_its_partitions() -> Result<()> {
+    let server = CortexServer::start_with(1, &[])?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE TABLE t (id int, e vector(2)) PARTITION BY LIST (id);
+         CREATE TABLE t1 PARTITION OF t DEFAULT; CREATE INDEX near ON t USING hnsw (e vector_l2_ops)",
+    )?;
+    for sql in ["REINDEX INDEX near", "REINDEX TABLE t"] {
+        client.simple(
+            "TRUNCATE t; INSERT INTO t SELECT n, ARRAY[n, 0] FROM generate_series(1, 9000) n",
+        )?;
+        let own = "FROM cortex.indexes WHERE index_name = 't1_e_idx'";
+        await_value(&mut client, &format!("SELECT state {own}"), "ready")?;
+        // Too few deletes for an automatic rebuild.
+        client.simple("DELETE FROM t WHERE id <= 2500")?;
+        let before = crate::locks::value(&mut client, &format!("SELECT bytes {own}"))?;
+        client.simple(sql)?;
+        await_value(&mut client, &format!("SELECT bytes < 0.9 * {before} {own}"), "t")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn reindex_ends_beside_schema_changes_and_writes() -> Result<()> {
     let server = CortexServer::start_with(1, &[])?;
     let (mut client, mut other) = (server.connect()?, server.connect()?);

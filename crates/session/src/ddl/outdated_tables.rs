@@ -70,6 +70,7 @@ fn may_use_any_table(plan: &PreparedPlan) -> bool {
                 | Ast::Execute { .. }
                 | Ast::Analyze(_)
                 | Ast::Maintenance { .. }
+                | Ast::ReindexInto { .. }
         ),
         _ => plan.access.code.is_any(),
     }

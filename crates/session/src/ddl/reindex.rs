@@ -29,17 +29,7 @@ pub(crate) async fn renew_indexes(
     only_schema: Option<&str>,
 ) -> Result<usize, PgError> {
     let catalog = session.catalog();
-    let namespace = session.environment().namespace_of(&catalog);
-    let object = |parts: &Vec<String>| -> Option<Oid> {
-        let (name, schemas) = parts.split_last()?;
-        let schema = schemas.last().map(String::as_str);
-        namespace.index(schema, name).or_else(|| match namespace.relation(schema, name) {
-            Some(Relation::Table(table)) => Some(table.descriptor.oid),
-            _ => None,
-        })
-    };
-    let named = names.iter().filter_map(object).flat_map(|it| catalog.with_partitions_of(it));
-    let named = BTreeSet::from_iter(named);
+    let named = named_objects(session, names);
     let is_online = session.transaction.is_none() && !session.in_any_block();
     let mut converted = Vec::new();
     for table in catalog.tables.values().filter(|it| is_online && needs_conversion(&it.descriptor))
@@ -91,14 +81,61 @@ pub(crate) async fn renew_indexes(
         }
     }
     for text in &texts {
-        for parsed in parse::parse(text, Preference::Sql)? {
-            let Ast::Ddl(command) = &*parsed.ast else {
-                return Err(PgError::internal("CREATE INDEX was not bound as DDL"));
-            };
-            run_schema_changes(session, std::slice::from_ref(&**command), &parsed).await?;
-        }
+        run_text(session, text).await?;
     }
     Ok(converted.len() + texts.len() + graphs.len())
+}
+
+/// Sets the tablespace of the indexes that REINDEX has named.
+pub(crate) async fn move_indexes(
+    session: &mut Session,
+    (names, only_schema): (&[Vec<String>], Option<&str>),
+    tablespace: &str,
+) -> Result<(), PgError> {
+    let (catalog, named) = (session.catalog(), named_objects(session, names));
+    let (namespace, mut text) = (session.environment().namespace_of(&catalog), String::new());
+    // As in PostgreSQL, the indexes of a partitioned table keep their tablespace.
+    for table in catalog.tables.values().filter(|it| !it.is_partitioned()) {
+        let (schema, is_whole) = (&*table.descriptor.schema, named.contains(&table.descriptor.oid));
+        for (oid, name) in table.relation_names() {
+            if namespace.index(Some(schema), &name) == Some(oid)
+                && only_schema.is_none_or(|it| it == schema)
+                && (names.is_empty() || is_whole || named.contains(&oid))
+            {
+                text += &set_tablespace(&format!("{}.{}", quote(schema), quote(&name)), tablespace);
+            }
+        }
+    }
+    run_text(session, &text).await
+}
+
+fn set_tablespace(index: &str, tablespace: &str) -> String {
+    format!("; ALTER INDEX {index} SET TABLESPACE {}", quote(tablespace))
+}
+
+/// Returns the named tables and indexes with their partitions.
+fn named_objects(session: &Session, names: &[Vec<String>]) -> BTreeSet<Oid> {
+    let catalog = session.catalog();
+    let namespace = session.environment().namespace_of(&catalog);
+    let object = |parts: &Vec<String>| -> Option<Oid> {
+        let (name, schemas) = parts.split_last()?;
+        let schema = schemas.last().map(String::as_str);
+        namespace.index(schema, name).or_else(|| match namespace.relation(schema, name) {
+            Some(Relation::Table(table)) => Some(table.descriptor.oid),
+            _ => None,
+        })
+    };
+    names.iter().filter_map(object).flat_map(|it| catalog.with_partitions_of(it)).collect()
+}
+
+async fn run_text(session: &mut Session, text: &str) -> Result<(), PgError> {
+    for parsed in parse::parse(text, Preference::Sql)? {
+        let Ast::Ddl(command) = &*parsed.ast else {
+            return Err(PgError::internal("a step of REINDEX was not parsed as DDL"));
+        };
+        run_schema_changes(session, std::slice::from_ref(&**command), &parsed).await?;
+    }
+    Ok(())
 }
 
 fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
@@ -108,7 +145,7 @@ fn is_outdated(table: &TableDescriptor, index: &IndexDescriptor) -> bool {
             || can_omit_slot(table, index))
 }
 
-/// Returns the statements that rebuild an index with its comment and statistics targets.
+/// Returns the statements that rebuild an index with its comment, tablespace and statistics targets.
 fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
     let index = &table.descriptor.indexes[position];
     let name = format!("{}.{}", quote(&table.descriptor.schema), quote(&index.name));
@@ -120,6 +157,7 @@ fn renewal(catalog: &Catalog, table: &Table, position: usize) -> String {
         format!("; COMMENT ON INDEX {name} IS {}", quote_literal(comment))
     });
     let mut sql = format!("DROP INDEX {name}; {definition}{comment}");
+    sql.extend(table.hints.tablespaces.get(&index.oid).map(|it| set_tablespace(&name, it)));
     let targets = table.statistics_targets.range((index.oid, 0)..=(index.oid, usize::MAX));
     for ((_, position), target) in targets {
         sql += &format!("; ALTER INDEX {name} ALTER {} SET STATISTICS {target}", position + 1);

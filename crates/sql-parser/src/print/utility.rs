@@ -41,7 +41,13 @@ impl Printer {
             Ast::Copy(copy) => self.copy(copy),
             Ast::Explain { options, statement } => self.explain(options).ast(statement),
             Ast::Maintenance { command: "REINDEX", tables, schema, concurrently } => {
-                self.reindex(tables.first(), schema.as_ref(), *concurrently)
+                self.text("REINDEX ").text_if(*concurrently, "(CONCURRENTLY) ");
+                self.reindexed(tables.first(), schema.as_ref())
+            }
+            Ast::ReindexInto { tablespace, tables, schema, concurrently } => {
+                self.text("REINDEX (").text_if(*concurrently, "CONCURRENTLY, ");
+                self.text("TABLESPACE ").label(tablespace).text(") ");
+                self.reindexed(tables.first(), schema.as_ref())
             }
             Ast::Maintenance { command, tables, .. } => {
                 self.text(command).list_clause(" ", tables, |it, name| it.dotted(name))
@@ -152,13 +158,7 @@ impl Printer {
     }
 
     /// The tree does not distinguish REINDEX INDEX from REINDEX TABLE.
-    fn reindex(
-        &mut self,
-        relation: Option<&Vec<String>>,
-        schema: Option<&String>,
-        concurrently: bool,
-    ) -> &mut Self {
-        self.text("REINDEX ").text_if(concurrently, "(CONCURRENTLY) ");
+    fn reindexed(&mut self, relation: Option<&Vec<String>>, schema: Option<&String>) -> &mut Self {
         match (relation, schema) {
             (Some(name), _) => self.text("TABLE ").dotted(name),
             (None, Some(schema)) => self.text("SCHEMA ").label(schema),
