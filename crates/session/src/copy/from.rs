@@ -154,7 +154,7 @@ impl Sink {
         match (written.await, &mut self.sender) {
             (Err(error), Some(sender)) => {
                 let error = sender.first_error(&mut self.lent.scope(), &self.run, error).await;
-                Err(self.functions.hide_values(error))
+                Err(self.functions.shown_error(error))
             }
             (written, _) => written,
         }
@@ -210,6 +210,6 @@ impl CopySink for Sink {
             Ok(Attempt::Retry) => Err(PgError::internal("unexpected retry request during COPY")),
             Err(error) => Err(error),
         };
-        finished.map(|()| self.rows).map_err(|it| self.functions.hide_values(it))
+        finished.map(|()| self.rows).map_err(|it| self.functions.shown_error(it))
     }
 }

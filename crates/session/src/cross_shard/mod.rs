@@ -157,11 +157,18 @@ impl Scope<'_> {
             }
             claims.push((directory, own));
         }
-        self.claim_keys(&claims).await?;
+        if !claims.is_empty() {
+            self.claim_keys(&claims).await?;
+        }
         let references = std::mem::take(&mut pending.references);
-        self.require_parents(&pending.with_keys(references)?).await?;
+        if !references.is_empty() {
+            self.require_parents(&pending.with_keys(references)?).await?;
+        }
         let removals = std::mem::take(&mut pending.removals);
-        self.refuse_children(&pending.with_keys(removals)?).await
+        if !removals.is_empty() {
+            self.refuse_children(&pending.with_keys(removals)?).await?;
+        }
+        Ok(())
     }
 
     async fn claim_keys(

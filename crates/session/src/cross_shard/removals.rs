@@ -18,7 +18,7 @@ use cortex_shard_api::{
 };
 
 use super::{
-    ForeignKey, OfKey,
+    ForeignKey, KEYS_PER_REQUEST, OfKey,
     order::Place,
     prober::{Prober, check_length},
     references::find_everywhere,
@@ -163,6 +163,7 @@ impl Scope<'_> {
         let removed = Vec::from_iter(all.iter().map(|(key, removals)| {
             (key, Vec::from_iter(removals.iter().map(|(_, it)| &it.values[..])))
         }));
+        let mut still_referenced = Vec::new();
         for ((key, removals), children) in all.iter().zip(self.find_children(&removed).await?) {
             let mut referenced = Vec::new();
             for ((shard, removal), children) in removals.iter().zip(children) {
@@ -175,34 +176,41 @@ impl Scope<'_> {
                     self.order_for(key, child, old.clone());
                 }
             }
-            for referenced in referenced.chunks(super::KEYS_PER_REQUEST) {
-                self.require_successors(key, referenced).await?;
-            }
+            still_referenced
+                .extend(referenced.chunks(KEYS_PER_REQUEST).map(|it| (key, it.to_vec())));
         }
-        Ok(())
+        if still_referenced.is_empty() {
+            return Ok(());
+        }
+        self.require_successors(&still_referenced).await
     }
 
     /// Fails unless other rows have the removed keys now. Those rows must commit first.
     async fn require_successors(
         &mut self,
-        key: &ForeignKey,
-        referenced: &[(&Removal, Place)],
+        all: &[(&ForeignKey, Vec<(&Removal, Place)>)],
     ) -> Result<(), PgError> {
-        let (prober, parent) = (self.prober(), (&key.parent, key.referenced()?));
-        let mut wanted = Vec::new();
-        for (removal, _) in referenced {
-            // Any other key can return only on its own shard, which has looked for it.
-            let may_return = key.parent.global_index(parent.1).is_some() && !removal.is_restricted;
-            let found = key.wanted(&removal.values)?.filter(|_| may_return);
-            wanted.push(found.ok_or_else(|| self.still_referenced(key, removal))?);
+        let (gateway, prober, mut checks) = (self.gateway.clone(), self.prober(), Vec::new());
+        for (key, referenced) in all {
+            let (parent, mut wanted) = ((&key.parent, key.referenced()?), Vec::new());
+            for (removal, _) in referenced {
+                // Any other key can return only on its own shard, which has looked for it.
+                let may_return =
+                    key.parent.global_index(parent.1).is_some() && !removal.is_restricted;
+                let found = key.wanted(&removal.values)?.filter(|_| may_return);
+                wanted.push(found.ok_or_else(|| self.still_referenced(key, removal))?);
+            }
+            let (asking, how) = ((&*gateway, &prober), (RowLock::KeyShare, false));
+            let check = async move { find_everywhere(asking, parent, &wanted, how).await };
+            checks.push((referenced.len(), check));
         }
-        let how = (RowLock::KeyShare, false);
-        let found = find_everywhere((self.gateway, &prober), parent, &wanted, how).await?;
-        for ((removal, old), answers) in referenced.iter().zip(found) {
-            let mut found = answers.into_iter().filter_map(|(shard, it)| Some((shard, it.tenant?)));
-            let (shard, tenant) =
-                found.next().ok_or_else(|| self.still_referenced(key, removal))?;
-            self.order_for(key, Place { shard, tenant }, old.clone());
+        for ((key, referenced), found) in all.iter().zip(prober.together(checks).await?) {
+            for ((removal, old), answers) in referenced.iter().zip(found) {
+                let mut found = answers.into_iter().filter_map(|(at, it)| Some((at, it.tenant?)));
+                let (shard, tenant) =
+                    found.next().ok_or_else(|| self.still_referenced(key, removal))?;
+                self.order_for(key, Place { shard, tenant }, old.clone());
+            }
         }
         Ok(())
     }

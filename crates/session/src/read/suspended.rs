@@ -226,7 +226,7 @@ impl SuspendedQuery {
         (session.readers, session.observed) = outer;
         rows.map_err(|error| match error.is_stale && error.rekey.is_none() {
             true => schema_changed(),
-            false => session.functions.hide_values(error),
+            false => session.functions.shown_error(error),
         })
     }
 

@@ -61,7 +61,7 @@ pub(crate) async fn run_nested(
     (session.readers, session.observed, session.command, session.routines.code) =
         (outer.0, outer.1, outer.2, outer.3);
     outer.4.into_iter().for_each(|table| session.functions.begin_write(table));
-    execution.map_err(|error| session.functions.hide_values(error))
+    execution.map_err(|error| session.functions.shown_error(error))
 }
 
 /// The result of a nested statement.

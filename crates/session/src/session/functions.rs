@@ -153,9 +153,9 @@ impl SessionHandle {
         self.state().written = Some(table);
     }
 
-    pub fn hide_values(&self, error: PgError) -> PgError {
+    pub fn shown_error(&self, error: PgError) -> PgError {
         let state = self.state();
-        super::privileges::hide_values(error, &state.catalog, state.settings.current_role())
+        super::privileges::shown_error(error, &state.catalog, state.settings.current_role())
     }
 
     /// Fails with 42501 if the role may not call a function on a sequence.

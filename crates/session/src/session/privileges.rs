@@ -72,9 +72,14 @@ pub(crate) fn require_copy(
     }
 }
 
+/// Returns a constraint violation in the form that the role may see.
+pub(crate) fn shown_error(error: PgError, catalog: &Catalog, role: Oid) -> PgError {
+    hide_values(crate::write::cascade::name_declaring_table(error, catalog), catalog, role)
+}
+
 /// Removes the values from the DETAIL of a constraint violation, unless the role may read all rows
 /// that they can come from.
-pub(crate) fn hide_values(mut error: PgError, catalog: &Catalog, role: Oid) -> PgError {
+fn hide_values(mut error: PgError, catalog: &Catalog, role: Oid) -> PgError {
     let has_values = |detail: &str| {
         ["Key (", "Failing row", "Partition key"].iter().any(|it| detail.starts_with(it))
     };

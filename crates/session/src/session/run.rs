@@ -67,7 +67,7 @@ use crate::{
         election::{Rerun, awaited_leader, failover_error, run_when_led, take_back},
     },
     routines,
-    session::{Session, privileges::hide_values},
+    session::{Session, privileges::shown_error},
     settings::PlanCache,
     transaction::{
         Block,
@@ -170,7 +170,7 @@ impl SqlSession for Session {
             }
             None => self.run(prepared, parameters, autocommit).await,
         };
-        let execution = execution.map_err(|it| self.hide_values(it))?;
+        let execution = execution.map_err(|it| self.shown_error(it))?;
         await_followers(self).await?;
         Ok(execution)
     }
@@ -248,7 +248,7 @@ impl SqlSession for Session {
     async fn finish_copy(&mut self, n_rows: u64) -> Result<u64, PgError> {
         self.reclaim();
         match self.routines.copy.take() {
-            Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.hide_values(it)),
+            Some(copy) => Box::pin(copy.finish(self)).await.map_err(|it| self.shown_error(it)),
             None => Ok(n_rows),
         }
     }
@@ -268,7 +268,7 @@ impl SqlSession for Session {
         }
         let implicit = self.transaction.as_ref().is_some_and(|it| it.block == Block::Implicit);
         let mut result =
-            if implicit { self.commit().await.map_err(|it| self.hide_values(it)) } else { Ok(()) };
+            if implicit { self.commit().await.map_err(|it| self.shown_error(it)) } else { Ok(()) };
         if result.is_ok() {
             result = await_followers(self).await;
         }
@@ -577,8 +577,8 @@ impl Session {
         Ok(())
     }
 
-    fn hide_values(&self, error: PgError) -> PgError {
-        hide_values(error, &self.catalog(), self.settings.current_role())
+    fn shown_error(&self, error: PgError) -> PgError {
+        shown_error(error, &self.catalog(), self.settings.current_role())
     }
 
     /// Lets a standby's session accept writes after promotion.

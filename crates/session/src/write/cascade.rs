@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_errors::PgError;
+use cortex_errors::{PgError, SqlState};
 use cortex_functions::row_checks::still_referenced;
 use cortex_planner::catalog::{Catalog, Table};
 use cortex_session_api::parse;
@@ -43,7 +43,8 @@ pub(crate) struct Cascade {
 struct KeyStatement {
     owner: Oid,
     sql: String,
-    parameters: Vec<(SqlType, Datum)>,
+    types: Vec<Option<SqlType>>,
+    values: Vec<Datum>,
 }
 
 /// Returns a table whose keys to `parent` have no actions, so that the shard only checks them.
@@ -81,10 +82,7 @@ impl Cascade {
                     let Some(action) = Cascade::of([child, declaring], key, event) else {
                         continue;
                     };
-                    // RESTRICT names the partition in its error.
-                    if action.violation.is_none() {
-                        places.insert(declared, actions.len());
-                    }
+                    places.insert(declared, actions.len());
                     actions.push(action);
                     actions.len() - 1
                 }
@@ -152,8 +150,10 @@ impl Cascade {
             match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
                 (_, ReferentialAction::NoAction) => return None,
                 (_, ReferentialAction::Restrict) => {
-                    let mut statement = KeyStatement::select(child, &key.columns, parameters);
-                    statement.sql += " FOR KEY SHARE";
+                    let head = format!("SELECT 1 FROM {}", name_of(declaring));
+                    let mut statement = KeyStatement::new(&head, child, &key.columns, parameters);
+                    statement.sql += " LIMIT 1 FOR KEY SHARE";
+                    statement.owner = declaring.owner;
                     let violation =
                         still_referenced(&parent.descriptor, &child.descriptor, key, old);
                     return action(statement, Some(Box::new(violation)));
@@ -188,12 +188,12 @@ impl Cascade {
                 actions.push(action);
             }
         }
-        let values = Vec::from_iter(actions.iter().map(|action| {
-            Vec::from_iter(action.statement.parameters.iter().map(|it| it.1.clone()))
-        }));
         let removed = Vec::from_iter(keys.values().map(|(key, places)| {
             let n_columns = key.child.foreign_keys[key.position].columns.len();
-            (key, Vec::from_iter(places.iter().map(|at| &values[*at][..n_columns])))
+            (
+                key,
+                Vec::from_iter(places.iter().map(|at| &actions[*at].statement.values[..n_columns])),
+            )
         }));
         let found = session.scope().find_children(&removed).await?;
         for ((_, places), found) in keys.values().zip(found) {
@@ -283,7 +283,8 @@ impl KeyStatement {
             n => format!("${n}"),
         };
         let condition = equations(table, columns, &value).join(" AND ");
-        KeyStatement { owner: table.owner, sql: format!("{head} WHERE {condition}"), parameters }
+        let (types, values) = parameters.into_iter().map(|(ty, value)| (Some(ty), value)).unzip();
+        KeyStatement { owner: table.owner, sql: format!("{head} WHERE {condition}"), types, values }
     }
 
     fn select(table: &Table, columns: &[usize], key: Vec<(SqlType, Datum)>) -> Self {
@@ -295,8 +296,7 @@ impl KeyStatement {
     /// Runs the statement as the owner of its table. Returns true if it returns a row.
     async fn run(self, session: &mut Session) -> Result<bool, PgError> {
         let statements = parse::parse_sql_text(&self.sql)?;
-        let (types, values): (Vec<_>, Vec<_>) =
-            self.parameters.into_iter().map(|(ty, value)| (Some(ty), value)).unzip();
+        let KeyStatement { types, values, .. } = self;
         let outer = session.settings.enter_routine(&session.catalog(), Some(self.owner), &[])?;
         session.sync_settings();
         session.routines.is_cascade = true;
@@ -338,6 +338,34 @@ fn changed_key(
 
 fn typed_values(table: &Table, columns: &[usize], row: &Row) -> Vec<(SqlType, Datum)> {
     columns.iter().map(|it| (table.descriptor.columns[*it].ty.ty, row[*it].clone())).collect()
+}
+
+/// Lets the error for a row that a partition still references name the table that has declared the
+/// key, as PostgreSQL does. A shard knows only the partition.
+pub(crate) fn name_declaring_table(mut error: PgError, catalog: &Catalog) -> PgError {
+    let (Some(name), Some(schema)) = (error.table.clone(), &error.schema) else { return error };
+    let end = format!(" on table \"{name}\"");
+    if error.code != SqlState::FOREIGN_KEY_VIOLATION || !error.message.ends_with(&end) {
+        return error;
+    }
+    let mut tables = catalog.tables.values();
+    let table = tables.find(|it| it.descriptor.name == name && it.descriptor.schema == *schema);
+    let declaring = table.and_then(|table| {
+        let mut keys = table.descriptor.foreign_keys.iter();
+        let key = keys.find(|it| Some(&it.name) == error.constraint.as_ref())?;
+        Some(&declaration(catalog, table, key).0.descriptor)
+    });
+    if let Some(declaring) = declaring {
+        let fields = &mut *error;
+        for text in fields.detail.iter_mut().chain([&mut fields.message]) {
+            if let Some(at) = text.rfind(&format!("\"{name}\"")) {
+                text.replace_range(at + 1..at + 1 + name.len(), &declaring.name);
+            }
+        }
+        (error.table, error.schema) =
+            (Some(declaring.name.clone()), Some(declaring.schema.clone()));
+    }
+    error
 }
 
 /// Returns the table that has declared a key, and the OID of the key there.
