@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cortex_functions::{
-    row_checks::{check_row, generate},
+    row_checks::{check_row, generate, upsert_changes_partition},
     scalar,
     session::EvalContext,
 };
 use cortex_shard_api::{
-    Datum, ShardError, TableDescriptor, ValueError, ValueErrorKind,
+    Datum, ShardError, TableDescriptor,
     client::{Arbiter, OnConflict, Row, StoredRow, WriteOutcome},
     key,
     row::apart::SkippedColumns,
@@ -370,9 +370,7 @@ impl Statement<'_> {
 fn refuse_new_partition(error: ShardError) -> ShardError {
     match error {
         ShardError::CheckViolation { constraint, .. } if constraint.is_empty() => {
-            let message = "ON CONFLICT DO UPDATE cannot move a row to another partition";
-            let refused = ValueError::new(ValueErrorKind::Unsupported, message);
-            refused.with_hint("Change the partition key with UPDATE or MERGE.").into()
+            upsert_changes_partition().into()
         }
         other => other,
     }

@@ -249,6 +249,13 @@ pub fn still_referenced(
     }
 }
 
+#[doc(hidden)]
+pub fn upsert_changes_partition() -> ValueError {
+    let message = "ON CONFLICT DO UPDATE cannot move a row to another partition";
+    ValueError::new(ValueErrorKind::Unsupported, message)
+        .with_hint("Change the partition key with UPDATE or MERGE.")
+}
+
 /// Returns the error for a row whose referenced row does not exist.
 pub fn missing_parent(
     child: &TableDescriptor,

@@ -92,17 +92,15 @@ pub(crate) async fn lock_rows(
         locks.skipped = SkippedColumns::ALL.except(columns.copied());
     }
     keys.retain(|_, it| !it.is_empty());
-    let (positions, mut locked) = if keys.is_empty() || wait != LockWait::SkipLocked {
-        lock_on_shards(session, shards, wait, None).await?
-    } else {
-        lock_unless_referenced(session, shards, &keys).boxed().await?
-    };
-    if !keys.is_empty() && wait != LockWait::SkipLocked {
-        let busy = find_busy_parents(session, &keys, &locked, wait).boxed().await?;
-        if let Some(parent) = busy.into_values().next() {
-            return Err(not_at_once(parent));
+    let (positions, mut locked) = match wait {
+        _ if keys.is_empty() => lock_on_shards(session, shards, wait, None).await?,
+        LockWait::SkipLocked => lock_unless_referenced(session, shards, &keys).boxed().await?,
+        LockWait::Wait | LockWait::Nowait => {
+            let outcomes = lock_on_shards(session, shards, wait, None).await?;
+            let busy = find_busy_parents(session, &keys, &outcomes.1, wait).boxed().await?;
+            busy.into_values().next().map_or(Ok(outcomes), |parent| Err(not_at_once(parent)))?
         }
-    }
+    };
     if let Some(command) = &session.command.running {
         command.check_locked(&mut locked, wait)?;
     }

@@ -221,10 +221,9 @@ impl Upsert<'_> {
 /// Replaces the violation of a partition's bounds, unless it comes from a trigger's statement.
 fn refuse_new_partition(error: PgError) -> PgError {
     match (&error.table, &error.constraint, &error.context) {
-        (Some(_), None, None) if error.code == SqlState::CHECK_VIOLATION => PgError::unsupported(
-            "ON CONFLICT DO UPDATE cannot move a row to another partition",
-            "Change the partition key with UPDATE or MERGE.",
-        ),
+        (Some(_), None, None) if error.code == SqlState::CHECK_VIOLATION => {
+            cortex_functions::row_checks::upsert_changes_partition().into()
+        }
         _ => error,
     }
 }
