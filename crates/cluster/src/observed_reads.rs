@@ -9,6 +9,7 @@ use cortex_shard_api::{
         BatchStream, Fragment, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest,
         ScanRowsRequest, ShardClient, StoredRow,
     },
+    row_reads::ReadAllRequest,
     vector::{NearestRequest, NearestRows},
 };
 
@@ -61,6 +62,11 @@ impl ShardClient for ObservedShard {
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         self.report(&request.spec.table)?;
         self.shard.scan_rows(request).await
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        self.observer.before_read(self.id(), &request.tables())?;
+        self.shard.read_all(request).await
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {

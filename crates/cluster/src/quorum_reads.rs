@@ -14,6 +14,7 @@ use cortex_shard_api::{
         ScanRowsRequest, ShardClient, StoredRow,
     },
     cluster::Members,
+    row_reads::ReadAllRequest,
     vector::{NearestRequest, NearestRows},
 };
 use tokio::sync::OnceCell;
@@ -94,6 +95,11 @@ impl ShardClient for ConfirmedLeader {
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         self.make_sure().await?;
         self.leader.scan_rows(request).await
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        self.make_sure().await?;
+        self.leader.read_all(request).await
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {

@@ -14,6 +14,7 @@ use cortex_shard_api::{
         RequestContext, ScanRowsRequest, ShardClient, StoredRow,
     },
     isolation::Base,
+    row_reads::ReadAllRequest,
     vector::{NearestRequest, NearestRows},
 };
 use futures::future::join_all;
@@ -198,6 +199,11 @@ impl ShardClient for SnapshotShard {
         let context =
             self.at_snapshot(request.context, Some(from_ref(&request.spec.table))).await?;
         self.explain(self.shard.scan_rows(ScanRowsRequest { context, ..request }).await)
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        let context = self.at_snapshot(request.context.clone(), Some(&request.tables())).await?;
+        self.explain(self.shard.read_all(ReadAllRequest { context, ..request }).await)
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {

@@ -12,6 +12,7 @@ use cortex_shard_api::{
         BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
         ScanRowsRequest, ShardClient, StoredRow,
     },
+    row_reads::ReadAllRequest,
     vector::{NearestRequest, NearestRows},
 };
 use tokio::sync::OnceCell;
@@ -106,6 +107,11 @@ impl ShardClient for PinnedShard {
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         let context = self.at_snapshot(request.context).await?;
         self.shard.scan_rows(ScanRowsRequest { context, ..request }).await
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        let context = self.at_snapshot(request.context).await?;
+        self.shard.read_all(ReadAllRequest { context, ..request }).await
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {

@@ -9,6 +9,7 @@ use cortex_shard_api::{
         BatchStream, FragmentRequest, GetRequest, ProgramOutcome, ProgramRequest, RequestContext,
         ScanRowsRequest, ShardClient, StoredRow,
     },
+    row_reads::ReadAllRequest,
     vector::{NearestRequest, NearestRows},
 };
 use parking_lot::Mutex;
@@ -84,6 +85,10 @@ impl ShardClient for WatchedFollower {
 
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         self.watch(self.client.scan_rows(request)).await
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        self.watch(self.client.read_all(request)).await
     }
 
     async fn execute(&self, request: FragmentRequest) -> Result<BatchStream, ShardError> {

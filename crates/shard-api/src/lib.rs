@@ -39,6 +39,9 @@ pub mod rekeys;
 pub mod removals;
 
 #[doc(hidden)]
+pub mod row_reads;
+
+#[doc(hidden)]
 pub mod cross_shard;
 
 #[doc(hidden)]

@@ -31,6 +31,10 @@ macro_rules! shard_requests {
             /// row is returned regardless of its size.
             fn scan_rows(request: ScanRowsRequest) -> Vec<StoredRow>;
 
+            /// Runs several `get` and `scan_rows` on one view, and returns the rows that each has
+            /// found. `SCAN_BYTES_MAX` applies to their sum. Since protocol version 14.
+            fn read_all(request: $crate::row_reads::ReadAllRequest) -> Vec<Vec<StoredRow>>;
+
             /// Runs a fragment on one view: the context's snapshot, or the state that
             /// `open_snapshot` would pin now. The view is held until the stream is dropped. Returns
             /// after all table versions are accepted, so none becomes stale later.

@@ -61,6 +61,9 @@ macro_rules! sent_trace {
     (scan_rows $request:ident) => {
         Some($request.context.sent_trace())
     };
+    (read_all $request:ident) => {
+        Some($request.context.sent_trace())
+    };
     (execute $request:ident) => {
         Some($request.context.sent_trace())
     };

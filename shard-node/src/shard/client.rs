@@ -435,6 +435,13 @@ impl Admitted<'_> {
         reads::scan_rows(&self.core, &self.view(&request.context)?, &request)
     }
 
+    pub(super) async fn read_all(
+        &self,
+        request: cortex_shard_api::row_reads::ReadAllRequest,
+    ) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        reads::read_all(&self.core, &self.view(&request.context)?, request).await
+    }
+
     pub(super) async fn run_program(
         &self,
         request: ProgramRequest,

@@ -83,6 +83,9 @@ macro_rules! access {
     (scan_rows $request:ident) => {
         Access::read(&$request.context, Access::Leader)
     };
+    (read_all $request:ident) => {
+        Access::read(&$request.context, Access::Leader)
+    };
     (execute $request:ident) => {
         Access::read(&$request.context, Access::Leader)
     };

@@ -4,6 +4,7 @@ use cortex_shard_api::{
     ShardError,
     client::{Access, GetRequest, SCAN_BYTES_MAX, SCAN_ROWS_MAX, ScanRowsRequest, StoredRow},
     key::is_owned,
+    row_reads::{ReadAllRequest, RowRead},
 };
 
 use super::Shard;
@@ -49,4 +50,31 @@ pub(super) fn scan_rows(
         found.iter().for_each(|row| core.usage.tenants.count_stored(&spec.table, Use::Read, row));
     }
     Ok(found)
+}
+
+pub(super) async fn read_all(
+    core: &Core,
+    view: &ReadView,
+    ReadAllRequest { context, reads }: ReadAllRequest,
+) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+    let (mut answers, mut bytes) = (Vec::with_capacity(reads.len()), 0);
+    for read in reads {
+        let context = context.clone();
+        let rows = match read {
+            RowRead::Get { table, keys } => {
+                let found = get(core, view, &GetRequest { context, table, keys })?;
+                found.into_iter().flatten().collect()
+            }
+            RowRead::Scan { spec, reverse } => {
+                scan_rows(core, view, &ScanRowsRequest { context, spec, reverse })?
+            }
+        };
+        bytes += rows.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>();
+        if bytes > SCAN_BYTES_MAX {
+            return Err(Shard::limit("size of the rows of a scan", SCAN_BYTES_MAX));
+        }
+        answers.push(rows);
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(answers)
 }

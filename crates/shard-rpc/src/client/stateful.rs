@@ -10,8 +10,9 @@ use cortex_shard_api::{
     LogIndex, Oid, ShardError, SnapshotId, TableDescriptor, TxnId,
     client::{
         BatchStream, CheckDeferredRequest, FragmentRequest, GetRequest, LockRowsRequest, LockedRow,
-        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, SequenceSpec,
-        SequenceState, SequenceValues, StoredRow, TableLock, WriteOp, WriteOutcome, WriteRequest,
+        MetaWrite, ProgramOutcome, ProgramRequest, RequestContext, ScanRowsRequest, ScanSpec,
+        SequenceSpec, SequenceState, SequenceValues, StoredRow, TableLock, WriteOp, WriteOutcome,
+        WriteRequest,
     },
     commits::CommitNote,
     copies::{Changes, ChangesRequest},
@@ -21,6 +22,7 @@ use cortex_shard_api::{
     isolation::{RecentSnapshot, RecentState},
     moves::{ApplyMoving, MovingFrom, MovingRequest, MovingRows, RangeChecksum, TableRanges},
     notifications::Notification,
+    row_reads::{ReadAllRequest, RowRead},
     vector::{NearestRequest, NearestRows, VectorIndexStatus},
 };
 use serde::de::DeserializeOwned;
@@ -31,7 +33,7 @@ use super::{
     execute,
 };
 use crate::protocol::{
-    call::{Call, Check, Ranges, RowLocks, Scan, Step, Write},
+    call::{Call, Check, Ranges, Read, RowLocks, Scan, Step, Write},
     plain::{Argument, Numbers},
 };
 
@@ -145,16 +147,32 @@ pub async fn scan_rows(
 ) -> Result<Vec<StoredRow>, ShardError> {
     let ScanRowsRequest { context, spec, reverse } = request;
     let build = |tables: &mut Tables<'_>| {
-        let scan = Scan {
-            table: tables.number(&spec.table)?,
-            columns: spec.columns,
-            with_identity: spec.with_identity,
-            access: spec.access,
-            limit: spec.limit,
-            batch_rows: spec.batch_rows,
-        };
+        let scan = scan(tables, spec)?;
         let context = shared.reading(&context, tables.epoch)?;
         Ok(Call::ScanRows { context, scan, reverse })
+    };
+    shared.read(build).await
+}
+
+fn scan(tables: &mut Tables<'_>, spec: ScanSpec) -> Result<Scan, ShardError> {
+    let ScanSpec { table, columns, with_identity, access, limit, batch_rows } = spec;
+    Ok(Scan { table: tables.number(&table)?, columns, with_identity, access, limit, batch_rows })
+}
+
+pub async fn read_all(
+    shared: &Arc<Shared>,
+    ReadAllRequest { context, reads }: ReadAllRequest,
+) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+    let build = |tables: &mut Tables<'_>| {
+        let context = shared.reading(&context, tables.epoch)?;
+        let send = |read| match read {
+            RowRead::Get { table, keys } => Ok(Read::Get { table: tables.number(&table)?, keys }),
+            RowRead::Scan { spec, reverse } => {
+                Ok(Read::Scan { scan: scan(tables, spec)?, reverse })
+            }
+        };
+        let reads = reads.into_iter().map(send).collect::<Result<_, ShardError>>()?;
+        Ok(Call::ReadAll { context, reads })
     };
     shared.read(build).await
 }

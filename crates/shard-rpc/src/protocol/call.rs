@@ -205,6 +205,17 @@ pub(crate) enum Call {
     WriteAll(Vec<Write>),
     LockRowsOfTables(Vec<RowLocks>),
     CheckAll(Vec<Check>),
+    ReadAll {
+        context: RequestContext,
+        reads: Vec<Read>,
+    },
+}
+
+/// A `RowRead`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Read {
+    Get { table: TableNumber, keys: Vec<Key> },
+    Scan { scan: Scan, reverse: bool },
 }
 
 /// A `CheckStep`.
@@ -271,6 +282,7 @@ impl Call {
             | Call::OpenRecent { context, .. }
             | Call::Get { context, .. }
             | Call::ScanRows { context, .. }
+            | Call::ReadAll { context, .. }
             | Call::Execute { context, .. }
             | Call::LockRows { context, .. }
             | Call::LockTable { context, .. }
@@ -340,7 +352,12 @@ impl Call {
 
     /// Returns true for a read that leaves nothing in its session, so that another can carry it.
     pub fn is_plain_read(&self) -> bool {
-        matches!(self, Call::Get { .. } | Call::ScanRows { .. } | Call::RunProgram { .. })
+        self.may_open_snapshot() || matches!(self, Call::RunProgram { .. })
+    }
+
+    /// Returns true for a read that opens its lazy snapshot if it is the first to name it.
+    pub fn may_open_snapshot(&self) -> bool {
+        matches!(self, Call::Get { .. } | Call::ScanRows { .. } | Call::ReadAll { .. })
     }
 
     /// Returns true if the shorter requests of the same message should run first.
@@ -400,6 +417,7 @@ impl Call {
             | Call::WriteAll(_)
             | Call::LockRowsOfTables(_)
             | Call::CheckAll(_)
+            | Call::ReadAll { .. }
             | Call::Fence { .. }
             | Call::Notify { .. }
             | Call::BuildIndex { .. }

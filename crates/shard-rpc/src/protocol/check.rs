@@ -91,7 +91,8 @@ pub(crate) fn nearest(table: &TableDescriptor, search: &NearestSearch) -> Result
         self::table(&partition.table)?;
         nearest_in((&partition.table, partition.index), search)?;
     }
-    nearest_in((table, search.index), search)
+    // The root of these partitions need not have the index.
+    if search.partitions.is_empty() { nearest_in((table, search.index), search) } else { Ok(()) }
 }
 
 fn nearest_in(

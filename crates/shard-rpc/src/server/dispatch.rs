@@ -16,6 +16,7 @@ use cortex_shard_api::{
     moves::{ApplyMoving, HoldRanges, MovingFrom, MovingRequest, TableRanges},
     notifications::QueuePosition,
     replica::{ConfirmRequest, LogRequest, PageRequest, VoteRequest},
+    row_reads::{ReadAllRequest, RowRead},
     shard_requests,
     statistics::SampleRequest,
     vector::NearestRequest,
@@ -29,7 +30,7 @@ use super::{
     tables::Tables,
 };
 use crate::protocol::{
-    call::{Call, Check, RowLocks, Step, Write},
+    call::{Call, Check, Read, RowLocks, Step, Write},
     check::{self, Defect},
     plain::{Argument, Plain},
 };
@@ -137,6 +138,9 @@ pub(super) fn work(
         }
         Call::ScanRows { context, scan, reverse } => {
             read!(scan_rows(ScanRowsRequest { context, spec: tables.scan(scan)?, reverse }))
+        }
+        Call::ReadAll { context, reads } => {
+            read!(read_all(ReadAllRequest { context, reads: row_reads(tables, reads)? }))
         }
         Call::Execute { context, version, fragment, report, column_memory, .. } => {
             let fragment = Fragment::Bytes { version, bytes: fragment };
@@ -282,6 +286,17 @@ fn write(session: &Arc<Session>, request: WriteRequest) -> Result<Work, Defect> 
 fn have_one_scope<'c>(contexts: impl Iterator<Item = &'c RequestContext>) -> bool {
     let mut scopes = contexts.map(|it| (it.txn, it.snapshot, it.base.map(|it| it.snapshot)));
     scopes.next().is_none_or(|first| scopes.all(|it| it == first))
+}
+
+fn row_reads(tables: &Tables, reads: Vec<Read>) -> Result<Vec<RowRead>, Defect> {
+    let receive = |read| match read {
+        Read::Get { table, keys } => {
+            check::keys(&keys)?;
+            Ok(RowRead::Get { table: tables.get(table)?, keys })
+        }
+        Read::Scan { scan, reverse } => Ok(RowRead::Scan { spec: tables.scan(scan)?, reverse }),
+    };
+    reads.into_iter().map(receive).collect()
 }
 
 fn lock_requests(tables: &Tables, locks: Vec<RowLocks>) -> Result<Vec<LockRowsRequest>, Defect> {

@@ -49,8 +49,7 @@ pub(super) fn start(
     let mut timeout = None;
     if let Some(context) = call.context() {
         timeout = context.timeout;
-        let may_open = matches!(call, Call::Get { .. } | Call::ScanRows { .. });
-        let opened = context.snapshot.filter(|it| !(may_open && is_lazy(*it)));
+        let opened = context.snapshot.filter(|it| !(call.may_open_snapshot() && is_lazy(*it)));
         let mut snapshots = opened.into_iter().chain(context.base.map(|it| it.snapshot));
         if snapshots.any(|snapshot| !session.has_snapshot(snapshot)) {
             return Err(lost_snapshot(shard));

@@ -25,6 +25,7 @@ use cortex_shard_api::{
     cross_shard::{CheckAnswer, CheckStep, ProbeRequest, Probed},
     descriptor::Fence,
     expiry::ExpiryStatus,
+    row_reads::ReadAllRequest,
     statistics::{SampleRequest, TableSample},
     vector::{BuildPhase, NearestRequest, NearestRows, VectorIndexStatus},
 };
@@ -383,6 +384,12 @@ impl ShardClient for Faulty {
         self.arrive_in(request.context.txn).await?;
         self.faults.ask("scan_rows");
         self.answer(self.shard.scan_rows(request).await)
+    }
+
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        self.arrive_in(request.context.txn).await?;
+        self.faults.ask("read_all");
+        self.answer(self.shard.read_all(request).await)
     }
 
     /// Serializes the fragment as for a remote shard, so that every test also covers plan encoding.
