@@ -2,6 +2,7 @@
 //!
 //! `Catalog::with_family` returns a copy of the root that carries its `Family`. Statements are bound
 //! to that copy. Its rows have one more hidden column, for the OID of the member that stores them.
+//! The copy also has the vector indexes that all partitions share, so it must not reach a shard.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,10 +13,11 @@ use std::{
 use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod, ValueError,
     client::{Arbiter, Row},
-    descriptor::ColumnDescriptor,
+    descriptor::{ColumnDescriptor, IndexDescriptor, IndexMethod, IndexState},
     expr::columns_of,
     key::storage_prefix,
     partition::{Accepted, Bound, Interval, PartitionKey, Point},
+    vector::VectorIndexSpec,
 };
 
 use crate::{
@@ -165,6 +167,33 @@ impl Member {
         }
     }
 
+    /// Returns the valid vector indexes that are no copies, with their specifications over the
+    /// root's row.
+    fn own_vector_indexes(&self) -> Vec<IndexDescriptor> {
+        let in_root = |own: usize| self.positions.iter().position(|it| *it == Some(own));
+        let over_root = |expr: &ScalarExpr| {
+            let mut expr = expr.clone();
+            map_columns(&mut expr, &|own, column| ScalarExpr::Column {
+                position: in_root(own).unwrap_or(own),
+                ty: column.ty(),
+            });
+            expr
+        };
+        let is_own = |index: &&IndexDescriptor| {
+            index.state == IndexState::Public && self.indexes.values().all(|it| *it != index.oid)
+        };
+        let converted = self.table.descriptor.indexes.iter().filter(is_own).filter_map(|index| {
+            let spec = index.vector()?;
+            let (vector, predicate) =
+                (over_root(&spec.vector), spec.predicate.as_ref().map(over_root));
+            let method =
+                IndexMethod::Vector(Arc::new(VectorIndexSpec { vector, predicate, ..**spec }));
+            let (columns, expressions, predicate) = Default::default();
+            Some(IndexDescriptor { method, columns, expressions, predicate, ..index.clone() })
+        });
+        converted.collect()
+    }
+
     /// True if the same values give the row keys of the root and of the member.
     fn has_key_of(&self, root: &Table) -> bool {
         let wanted = root.descriptor.locating_columns().map(|it| self.position(it));
@@ -211,10 +240,31 @@ impl Family {
         })
     }
 
+    /// Returns the vector indexes that all partitions have without the root, over the root's row.
+    /// Each stands for these partitions' indexes, and has the OID and the name of the first.
+    fn shared_vector_indexes(&mut self) -> Vec<IndexDescriptor> {
+        let leaves = self.members.iter_mut().filter(|it| it.router.is_none());
+        // The first leaf of a table with children is the root, all of whose indexes are copies.
+        let mut leaves = Vec::from_iter(leaves.map(|it| (it.own_vector_indexes(), it)));
+        let mut shared = leaves.first().map(|it| it.0.clone()).unwrap_or_default();
+        shared.retain(|index| {
+            let equal = |own: &[IndexDescriptor]| {
+                own.iter().find(|it| has_same_order(it, index)).map(|it| it.oid)
+            };
+            let copies: Option<Vec<Oid>> = leaves.iter().map(|it| equal(&it.0)).collect();
+            for ((_, leaf), copy) in leaves.iter_mut().zip(copies.iter().flatten()) {
+                leaf.indexes.insert(index.oid, *copy);
+            }
+            copies.is_some()
+        });
+        shared
+    }
+
     /// Returns the copy of the root to which statements are bound.
-    fn into_table(self) -> Table {
+    fn into_table(mut self) -> Table {
         let mut table = Table::clone(self.root());
         let descriptor = Arc::make_mut(&mut table.descriptor);
+        descriptor.indexes.extend(self.shared_vector_indexes());
         for (at, column) in descriptor.columns.iter_mut().enumerate() {
             // A child can drop NOT NULL.
             let is_required = |it: &Member| {
@@ -241,6 +291,19 @@ impl Family {
         table.columns.push(Default::default());
         Table { family: Some(Arc::new(self)), ..table }
     }
+}
+
+/// True if one search can read both vector indexes. Their build options may differ.
+fn has_same_order(one: &IndexDescriptor, other: &IndexDescriptor) -> bool {
+    one.vector().zip(other.vector()).is_some_and(|(one, other)| {
+        let has_same_rows = match (&one.predicate, &other.predicate) {
+            (Some(one), Some(other)) => one.is_same(other),
+            (one, other) => one.is_none() && other.is_none(),
+        };
+        (one.metric, one.engine) == (other.metric, other.engine)
+            && one.vector.is_same(&other.vector)
+            && has_same_rows
+    })
 }
 
 /// Adds a table and its descendants. `seen` has the tables that are added already.

@@ -14,7 +14,7 @@ use crate::{
     Halt,
     groups::Groups,
     merge::Stage,
-    plan::{Block, Expr, Extent, LockWait, Members, Outputs, Source, Step, TableAccess},
+    plan::{Block, Expr, Extent, LockWait, Outputs, Source, Step, TableAccess},
     run::Run,
     scan::Scan,
     search::{Demand, Stream},
@@ -26,9 +26,6 @@ const BYTES_PER_UNIT: usize = 512;
 /// A repeated locking search asks for this many more rows, and a multiple of the previous number.
 const SPARE_ROWS: usize = 16;
 const SPARE_FACTOR: usize = 3;
-
-/// Each member of a family costs a request, whereas DataFusion reads all of a shard with one.
-const MEMBERS_MAX: usize = 64;
 
 /// The position of a step within its relation.
 struct Cursor<'p> {
@@ -44,10 +41,17 @@ enum Rows<'p> {
     Computed(Arc<[Row]>, usize),
 }
 
-/// The rows of a block before the select list: each with its sort key and its saved registers.
+/// A row of a block before the select list.
+struct Candidate {
+    sort_key: Vec<u8>,
+    /// The length of the part of `sort_key` that defines a tie under WITH TIES.
+    n_tie_bytes: usize,
+    saved: Row,
+}
+
 #[derive(Default)]
 struct Collected {
-    rows: Vec<(Vec<u8>, Row)>,
+    rows: Vec<Candidate>,
     seen: HashSet<Vec<u8>>,
     /// True if each row also ends with its position in the order.
     is_part: bool,
@@ -122,7 +126,7 @@ impl Run<'_> {
             }
             // A row that SKIP LOCKED leaves out does not count for LIMIT.
             if streams && rows.len() + collected.rows.len() >= n_wanted {
-                let candidates = collected.rows.drain(..).map(|(_, row)| row).collect();
+                let candidates = collected.rows.drain(..).map(|it| it.saved).collect();
                 rows.extend(self.lock(block, candidates).await?);
             }
             let demand = Demand { n_found: collected.rows.len(), n_wanted: n_searched };
@@ -140,13 +144,19 @@ impl Run<'_> {
                 }
             }
         }
-        collected.rows.sort_by(|left, right| left.0.cmp(&right.0));
+        collected.rows.sort_by(|left, right| left.sort_key.cmp(&right.sort_key));
+        // A search returns all rows at the distance of its last one.
+        if let Some(last) = collected.rows.get(n_wanted - 1).filter(|_| block.n_tie_keys > 0) {
+            let tie = &last.sort_key[..last.n_tie_bytes];
+            let later = collected.rows[n_wanted..].iter();
+            n_wanted += later.take_while(|it| it.sort_key[..it.n_tie_bytes] == *tie).count();
+        }
         // Beyond these rows, a search may have left gaps.
         let is_cut = collected.rows.len() >= n_searched && block.steps.iter().any(is_search);
         if is_cut {
-            collected.rows.truncate(n_searched);
+            collected.rows.truncate(n_searched.max(n_wanted));
         }
-        let mut candidates = collected.rows.into_iter().map(|(_, row)| row);
+        let mut candidates = collected.rows.into_iter().map(|it| it.saved);
         while rows.len() < n_wanted && candidates.len() > 0 {
             let next: Vec<Row> = candidates.by_ref().take(n_wanted - rows.len()).collect();
             rows.extend(self.lock(block, next).await?);
@@ -297,44 +307,6 @@ impl Run<'_> {
         cursor(Rows::Computed(rows, 0))
     }
 
-    /// Returns the rows of a table and of its descendants.
-    fn read_members<'r>(
-        &'r mut self,
-        access: &'r TableAccess,
-        members: &'r Members,
-    ) -> BoxFuture<'r, Result<Vec<Row>, Halt>> {
-        Box::pin(async move {
-            let (filter, mut parameters) = (members.filter.as_ref(), Vec::new());
-            for parameter in &members.parameters {
-                parameters.push(self.value(parameter).await?);
-            }
-            let below =
-                self.host.matching_members(&access.table, filter, &parameters, &self.eval)?;
-            if below.len() > MEMBERS_MAX {
-                return Err(Halt::TooLarge);
-            }
-            let mut rows = Vec::new();
-            // A root without rows is read once too: with it, shards reject an outdated family.
-            let root = access.table.oid;
-            let reads_root = members.has_own_rows || !self.current_roots.contains(&root);
-            for at in reads_root.then_some(0).into_iter().chain(below) {
-                let member = members.reads.get(&at).ok_or(Halt::Invalid)?;
-                let n_requests = self.n_requests;
-                let mut cursor = self.open(&member.step, None).await?;
-                if at == 0 && self.n_requests > n_requests {
-                    self.current_roots.insert(root);
-                }
-                while self.load(&member.step, &mut cursor.rows, Demand::default()).await? {
-                    let row = member.row.iter().map(|it| self.evaluate(it));
-                    rows.push(row.collect::<Result<Row, Halt>>()?);
-                }
-                self.charge(1)?;
-                self.cooperate().await;
-            }
-            Ok(rows)
-        })
-    }
-
     /// Saves the current row, unless DISTINCT removes it.
     async fn collect(&mut self, block: &Block, collected: &mut Collected) -> Result<(), Halt> {
         if let Some(values) = &block.distinct
@@ -342,9 +314,12 @@ impl Run<'_> {
         {
             return Ok(());
         }
-        let mut key = Vec::new();
-        for (expr, order) in &block.sort {
+        let (mut key, mut n_tie_bytes) = (Vec::new(), 0);
+        for (at, (expr, order)) in block.sort.iter().enumerate() {
             encode_datum(&mut key, &self.value(expr).await?, expr.scalar.ty().ty, *order);
+            if at < block.n_tie_keys {
+                n_tie_bytes = key.len();
+            }
         }
         // The next row of the innermost loop replaces these registers, so they need no copy.
         let innermost = block.steps.last().filter(|_| block.grouping.is_none());
@@ -361,7 +336,7 @@ impl Run<'_> {
             row.push(Datum::Bytea(position.into()));
         }
         self.charge(copy_work(&row) + key.len() / BYTES_PER_UNIT)?;
-        collected.rows.push((key, row));
+        collected.rows.push(Candidate { sort_key: key, n_tie_bytes, saved: row });
         Ok(())
     }
 

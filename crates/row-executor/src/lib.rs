@@ -6,6 +6,7 @@
 
 mod block;
 mod groups;
+mod members;
 mod merge;
 #[doc(hidden)]
 pub mod operators;
@@ -17,6 +18,8 @@ mod run;
 mod scan;
 #[doc(hidden)]
 pub mod search;
+#[doc(hidden)]
+pub mod sets;
 #[doc(hidden)]
 pub mod windows;
 
@@ -51,10 +54,12 @@ pub trait Host: Send {
     /// Locks rows, each given with the version that was read.
     async fn lock_rows(
         &mut self,
-        shard: ShardId,
-        lock: &plan::Lock,
-        rows: Vec<(Key, LogIndex)>,
-    ) -> Result<Vec<LockedRow>, Halt>;
+        _shard: ShardId,
+        _lock: &plan::Lock,
+        _rows: Vec<(Key, LogIndex)>,
+    ) -> Result<Vec<LockedRow>, Halt> {
+        Err(Halt::Host)
+    }
 
     /// Like `lock_rows`, for several shards. Returns the outcomes with the numbers of their rows.
     /// Some may be missing if a row has changed.

@@ -13,6 +13,7 @@ use crate::{
     block::copy_work,
     plan::{Block, Outputs},
     run::Run,
+    sets::Sets,
     windows::Window,
 };
 
@@ -50,6 +51,8 @@ pub enum Operator {
     Recursion { register: usize, key: Option<Vec<Column>> },
     /// The rows that the recursion with this register has added last.
     LastRows(usize),
+    /// Replaces the only row, which has the arguments. Only a plan with a search has such a block.
+    Sets(Sets),
 }
 
 /// Returns bytes that are equal for rows with equal columns.
@@ -104,6 +107,9 @@ impl Run<'_> {
             (Operator::LastRows(register), None) => {
                 rows = self.last_rows.get(register).ok_or(Halt::Invalid)?.clone();
                 self.charge_rows(&rows)?;
+            }
+            (Operator::Sets(sets), None) => {
+                rows = self.expand(sets, rows.pop().ok_or(Halt::Invalid)?)?;
             }
             _ => return Err(Halt::Invalid),
         }

@@ -30,6 +30,10 @@ pub struct Block {
     pub sort: Vec<(Expr, KeyOrder)>,
     pub limit: Option<Expr>,
     pub offset: Option<Expr>,
+    /// Under WITH TIES, the number of sort keys that define a tie. Only a search has any.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub n_tie_keys: usize,
     pub locks: Vec<Lock>,
     /// Registers that are saved for each row until the outputs are computed.
     pub saved: Vec<usize>,
@@ -143,15 +147,13 @@ impl TableAccess {
     }
 }
 
-/// Reads a table and its descendants, one after the other. The step checks all conditions itself.
+/// Reads a table and its descendants together. The step checks all conditions itself.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Members {
     /// The conditions that can exclude a member, over the table's row and `parameters`.
     pub filter: Option<ScalarExpr>,
     pub parameters: Vec<Expr>,
-    /// False for a partitioned table.
-    pub has_own_rows: bool,
     /// By position in the family.
     pub reads: BTreeMap<usize, MemberRead>,
 }
@@ -160,7 +162,8 @@ pub struct Members {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct MemberRead {
-    pub step: Step,
+    pub access: TableAccess,
+    pub first_register: usize,
     /// The value for each register of the whole table.
     pub row: Vec<ScalarExpr>,
 }

@@ -7,7 +7,7 @@ use std::{
 
 use cortex_kernels::{scalar, session::EvalContext};
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
+    Datum, ScalarExpr, ShardId, SnapshotId, TableDescriptor, ValueError,
     client::{RequestContext, Row, ShardClient},
     row::{self, RowLayout},
     value::ArrayValue,
@@ -116,9 +116,6 @@ pub struct Run<'a> {
     /// The part of `work` that `refund_requests` can take back.
     request_work: usize,
     pub(crate) has_search: bool,
-    pub(crate) n_requests: usize,
-    /// The roots of families that a request has named.
-    pub(crate) current_roots: BTreeSet<Oid>,
     next_yield: usize,
 }
 
@@ -146,8 +143,6 @@ impl<'a> Run<'a> {
             work: 0,
             request_work: 0,
             has_search: false,
-            n_requests: 0,
-            current_roots: BTreeSet::new(),
             work_max: WORK_MAX * factor,
             next_yield: YIELD_WORK,
         }
@@ -275,7 +270,6 @@ impl<'a> Run<'a> {
         } else {
             return Err(Halt::NeedsSnapshots);
         }
-        self.n_requests += 1;
         let Visited { client, snapshot } = &self.visited[&shard];
         let reached = (client.clone(), RequestContext { snapshot: *snapshot, ..self.base.clone() });
         self.charge_request(REQUEST_WORK).map(|()| reached)

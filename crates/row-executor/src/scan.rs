@@ -1,6 +1,9 @@
 //! Reads the rows of one table page by page, and merges ordered shards.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use bytes::Bytes;
 use cortex_kernels::{scalar, terms::TermSearch};
@@ -8,7 +11,7 @@ use cortex_shard_api::{
     Datum, ShardId, TableDescriptor,
     client::{
         Access, COUNT_KEYS_MAX, Counted, FIRST_PAGE_ROWS, GetRequest, RequestContext,
-        SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
+        SCAN_ROWS_MAX, ScanSpec, ShardClient, StoredRow,
     },
     descriptor::SLOTS,
     key,
@@ -16,6 +19,7 @@ use cortex_shard_api::{
         self,
         apart::{self, SkippedColumns},
     },
+    row_reads::{ReadAllRequest, RowRead},
     version::is_spoken_by_all,
 };
 use futures::future::try_join_all;
@@ -282,7 +286,7 @@ impl<'p> Scan<'p> {
         // rounded, so that a host's cached answer still fits after slightly more work.
         let limit = limit.min((run.work_left().min(limit) + 1).next_power_of_two());
         let keys = Access::Count { index: stream.path.index, ranges };
-        let rows = client.scan_rows(stream.request(self.access, keys, limit, context)).await?;
+        let rows = stream.scan(self.access, keys, limit).send(&*client, context).await?;
         let counted = Counted::from_rows(rows).filter(|it| it.n_keys <= limit as u64);
         let counted = counted.ok_or_else(|| Halt::internal("a shard has sent an invalid count"))?;
         run.count_read(self.first_register, counted.n_keys as usize);
@@ -291,7 +295,8 @@ impl<'p> Scan<'p> {
         Ok(counted)
     }
 
-    async fn new(
+    /// Like `open`, without the first pages.
+    pub async fn new(
         run: &mut Run<'_>,
         access: &'p TableAccess,
         first_register: usize,
@@ -325,6 +330,39 @@ impl<'p> Scan<'p> {
             }));
         }
         Ok(Scan { access, first_register, streams, seen: HashSet::new(), page_growth: PAGE_GROWTH })
+    }
+
+    /// Reads the first pages of new scans, with one request to each shard.
+    pub async fn start_all(run: &mut Run<'_>, scans: &mut [Scan<'_>]) -> Result<(), Halt> {
+        let mut shards = BTreeMap::new();
+        for (number, scan) in scans.iter().enumerate() {
+            for (at, stream) in scan.streams.iter().enumerate().filter(|it| it.1.needs_page()) {
+                let new = || (SkippedColumns::ALL, Vec::new(), Vec::new());
+                let (skipped, reads, streams) = shards.entry(stream.shard).or_insert_with(new);
+                *skipped = stream.without_read_columns(scan.access, *skipped);
+                reads.push(stream.next_read(scan.access)?);
+                streams.push((number, at));
+            }
+        }
+        let (mut requests, mut readers) = (Vec::new(), Vec::new());
+        for (shard, (skipped_columns, reads, streams)) in shards {
+            let (client, context) = run.reach(shard).await?;
+            if requests.is_empty() {
+                run.charge_round_trip(&*client)?;
+            }
+            let context = RequestContext { skipped_columns, ..context };
+            requests.push(async move { client.read_all(ReadAllRequest { context, reads }).await });
+            readers.push(streams);
+        }
+        for (streams, pages) in readers.into_iter().zip(try_join_all(requests).await?) {
+            if pages.len() != streams.len() {
+                return Err(Halt::internal("a shard has not answered each read of a request"));
+            }
+            for ((number, at), page) in streams.into_iter().zip(pages) {
+                scans[number].accept(run, at, page)?;
+            }
+        }
+        Ok(())
     }
 
     async fn start(&mut self, run: &mut Run<'_>) -> Result<(), Halt> {
@@ -520,11 +558,18 @@ impl Stream<'_> {
         client: &dyn ShardClient,
         mut context: RequestContext,
     ) -> Result<Vec<StoredRow>, Halt> {
+        context.skipped_columns = self.without_read_columns(access, SkippedColumns::ALL);
+        Ok(self.next_read(access)?.send(client, context).await?)
+    }
+
+    fn without_read_columns(&self, access: &TableAccess, all: SkippedColumns) -> SkippedColumns {
         // `key_of` computes the index entry of a row.
         let indexed =
             self.path.index.into_iter().flat_map(|at| access.table.indexes[at].input_columns());
-        context.skipped_columns =
-            SkippedColumns::ALL.except(self.columns(access).iter().copied()).except(indexed);
+        all.except(self.columns(access).iter().copied()).except(indexed)
+    }
+
+    fn next_read(&self, access: &TableAccess) -> Result<RowRead, Halt> {
         if self.skips && self.unread.len() > SKIP_RANGES_MAX {
             return Err(Halt::TooLarge);
         }
@@ -534,9 +579,7 @@ impl Stream<'_> {
             if self.is_backward() {
                 keys.reverse();
             }
-            let found =
-                client.get(GetRequest { context, table: access.table.clone(), keys }).await?;
-            return Ok(found.into_iter().flatten().collect());
+            return Ok(RowRead::Get { table: access.table.clone(), keys });
         }
         let ranges = self.unread.clone();
         let keys = match self.path.index {
@@ -550,16 +593,10 @@ impl Stream<'_> {
             Some(index) if self.reads_entries => Access::IndexEntries { index, ranges },
             Some(index) => Access::IndexRanges { index, ranges },
         };
-        Ok(client.scan_rows(self.request(access, keys, self.page_rows, context)).await?)
+        Ok(self.scan(access, keys, self.page_rows))
     }
 
-    fn request(
-        &self,
-        access: &TableAccess,
-        keys: Access,
-        limit: usize,
-        context: RequestContext,
-    ) -> ScanRowsRequest {
+    fn scan(&self, access: &TableAccess, keys: Access, limit: usize) -> RowRead {
         let spec = ScanSpec {
             table: access.table.clone(),
             // Any other access returns whole rows.
@@ -569,7 +606,7 @@ impl Stream<'_> {
             limit: Some(limit),
             batch_rows: limit,
         };
-        ScanRowsRequest { context, spec, reverse: self.is_backward() }
+        RowRead::Scan { spec, reverse: self.is_backward() }
     }
 
     /// Returns the key under which the stream has found a row.

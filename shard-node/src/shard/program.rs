@@ -3,12 +3,12 @@
 use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
 use cortex_async_impl::async_impl;
-use cortex_row_executor::{Halt, Host, Options, Run, Statement, plan::Lock, program};
+use cortex_row_executor::{Halt, Host, Options, Run, Statement, program};
 use cortex_shard_api::{
-    LogIndex, ShardError, ShardId, SnapshotId, TableDescriptor,
+    ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
-        GetRequest, Key, LockedRow, ProgramCall, ProgramOutcome, ProgramRequest, RequestContext,
-        SCAN_BYTES_MAX, ScanRowsRequest, ShardClient, StoredRow,
+        GetRequest, ProgramCall, ProgramOutcome, ProgramRequest, RequestContext, SCAN_BYTES_MAX,
+        ScanRowsRequest, ShardClient, StoredRow,
     },
     row,
 };
@@ -62,15 +62,6 @@ struct InShard(Arc<Pinned>);
 impl Host for InShard {
     fn shard(&mut self, shard: ShardId) -> Result<Arc<dyn ShardClient>, Halt> {
         if shard == self.0.core.id { Ok(self.0.clone()) } else { Err(Halt::Host) }
-    }
-
-    async fn lock_rows(
-        &mut self,
-        _: ShardId,
-        _: &Lock,
-        _: Vec<(Key, LogIndex)>,
-    ) -> Result<Vec<LockedRow>, Halt> {
-        Err(Halt::Host)
     }
 }
 

@@ -8,16 +8,21 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use crate::locks::value;
 
 /// `@` is the searched table, and `?` a number below 40.
-const JOINS: [&str; 6] = [
+const JOINS: [&str; 11] = [
     "",
     "LEFT JOIN documents d ON d.id = c.document AND d.owner < ?",
     "JOIN documents d ON d.id = c.document AND d.owner < ?",
     "JOIN documents d ON d.id = c.document AND d.id = ?",
     "JOIN documents d ON d.owner = c.tenant AND d.id < 100",
     "JOIN @ o ON o.id = c.id + 1 AND o.tenant > ?",
+    "LEFT JOIN documents d ON d.id = c.document AND is_owner(d.owner + c.tenant, ?)",
+    "JOIN unnest(ARRAY[c.tenant, c.document, NULL]) WITH ORDINALITY u (n, at) ON u.n < ? + u.at",
+    "LEFT JOIN LATERAL jsonb_each_text(c.meta - 'x' - c.tenant::text) j ON true",
+    "JOIN owners(?) o (owner) ON o.owner = c.tenant",
+    "CROSS JOIN ROWS FROM (unnest(ARRAY[?]), string_to_table(c.id::text, '1')) u (n, part)",
 ];
 
-const FILTERS: [&str; 18] = [
+const FILTERS: [&str; 23] = [
     "true",
     "c.tenant < ?",
     "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
@@ -36,6 +41,11 @@ const FILTERS: [&str; 18] = [
     "c.tenant IN (SELECT owners(?))",
     "c.tenant NOT IN (SELECT * FROM owners(?))",
     "(c.tenant = first_owner(?) OR CASE WHEN c.id < 0 THEN first_owner(-1) > 0 END)",
+    "100 / (c.tenant + 1) > ?",
+    "(c.tenant, c.id % 2) IN (SELECT * FROM pairs(?))",
+    "(c.tenant, c.id % 2) IN (SELECT owner, 1 FROM inlined_owners(?))",
+    "c.tenant IN (SELECT unnest(ARRAY[?, 7, c.document]))",
+    "EXISTS (SELECT FROM unnest(ARRAY[c.document, c.id]) n WHERE n % 40 = ?)",
 ];
 
 const VECTORS: [&str; 3] = ["'[3,3,3]'", "'[?,0,9]'", "(SELECT e FROM @ WHERE id = ?)"];
@@ -84,6 +94,10 @@ const FUNCTIONS: &str = "
         AS 'BEGIN RETURN o * 23 % 40 < n; END';
     CREATE FUNCTION owners(n int) RETURNS SETOF int LANGUAGE sql STABLE SECURITY DEFINER
         AS 'SELECT owner FROM documents WHERE id < n';
+    CREATE FUNCTION pairs(n int) RETURNS TABLE (owner int, parity int) LANGUAGE plpgsql STABLE
+        AS 'BEGIN RETURN QUERY SELECT d.owner, d.id % 2 FROM documents d WHERE d.id < n; END';
+    CREATE FUNCTION inlined_owners(n int) RETURNS TABLE (owner int) LANGUAGE sql STABLE
+        AS 'SELECT owner FROM documents WHERE id < n';
     CREATE FUNCTION first_owner(n int) RETURNS int LANGUAGE plpgsql STABLE
         AS 'BEGIN ASSERT n >= 0; RETURN n * 7 % 40; END'";
 
@@ -115,6 +129,10 @@ fn run(client: &mut Client, (tables, method): (&str, &str), seed: u64) -> Result
         ("WHERE is_owner(tenant, 20)", "VectorScan"),
         ("WHERE tenant IN (SELECT owners(20))", "Vector"),
         (&format!("{join} AND tenant IN (SELECT * FROM owners(20))"), "VectorScan"),
+        ("WHERE (tenant, c.id % 2) IN (SELECT * FROM pairs(90))", "VectorScan"),
+        ("WHERE (tenant, 1) IN (SELECT *, 1 FROM inlined_owners(20))", "VectorScan"),
+        (", unnest(ARRAY[tenant, document]) n WHERE n > 9", "VectorScan"),
+        ("LEFT JOIN LATERAL jsonb_object_keys(meta) k ON true", "VectorScan"),
     ] {
         let sql = format!(
             "EXPLAIN ANALYZE SELECT c.id FROM indexed c {clauses} ORDER BY e <-> '[1,2,3]' LIMIT 5"
@@ -122,6 +140,15 @@ fn run(client: &mut Client, (tables, method): (&str, &str), seed: u64) -> Result
         let plan = format!("{:?}", client.simple(&sql)?.text());
         ensure!(plan.contains(expected) && !plan.contains("all rows"), "{plan}");
         ensure!(!plan.contains("warning"), "{plan}");
+    }
+    for sql in [
+        "SELECT id, unnest(ARRAY[tenant, 1, 2]), unnest('{4}'::int[]) + 1 FROM @ ORDER BY e <-> '[1,2,3]' LIMIT 8",
+        "SELECT id FROM @ ORDER BY e <-> '[1,2,3]' FETCH FIRST 2 ROWS WITH TIES",
+        "SELECT id FROM @ ORDER BY e <-> '[1,2,3]', id % 2 OFFSET 3 FETCH FIRST 9 ROWS WITH TIES",
+    ] {
+        let plan = value(client, &format!("EXPLAIN ANALYZE {}", sql.replace('@', "indexed")))?;
+        ensure!(plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
+        on_both(client, sql)?;
     }
     let lateral = format!(
         "SELECT q.id, s.id FROM @ q, LATERAL (SELECT c.id FROM @ c {join} WHERE 1 - (c.e <-> q.e) > -2
@@ -151,6 +178,9 @@ fn run(client: &mut Client, (tables, method): (&str, &str), seed: u64) -> Result
             // A sort above a window does not order ties by the primary key.
             let rest = if rank == "0" { rest } else { rest.replace("LIMIT", ", c.id LIMIT") };
             let lock = pick(rng, if rank == "0" { &locks } else { &[""] });
+            let with_ties = pick(rng, &["FETCH FIRST ? ROWS WITH TIES"]);
+            let rest =
+                if lock.is_empty() && rank == "0" && rng.random() { with_ties } else { rest };
             let search = format!(
                 "SELECT c.id, {rank} FROM @ c {join} WHERE {filter} ORDER BY c.e <-> {vector} {rest} {lock}"
             );
@@ -223,27 +253,101 @@ fn locking_search_of_partitions_claims_rows_of_a_new_partition() -> Result<()> {
 }
 
 #[test]
-fn function_of_a_search_sees_no_row_that_a_policy_hides() -> Result<()> {
+fn search_reads_equal_indexes_of_partitions_without_an_index_of_their_table() -> Result<()> {
+    let cluster = ClusterServer::start(2, 2)?;
+    let (mut client, mut other) = (cluster.connect(1)?, cluster.connect(2)?);
+    client.simple(&format!(
+        "{PARTITIONED_TABLES};
+         INSERT INTO indexed (id, e) SELECT n, ARRAY[n, 0, 0] FROM generate_series(1, 1000) n"
+    ))?;
+    for (table, m) in [("low", 8), ("middle", 16), ("high", 12)] {
+        client.simple(&format!(
+            "CREATE INDEX ON {table} USING hnsw (e vector_cosine_ops);
+             CREATE INDEX {table}_l2 ON {table} USING hnsw (e vector_l2_ops) WITH (m = {m})"
+        ))?;
+    }
+    let search = "SELECT c.id FROM indexed c # ORDER BY c.e <-> '[399.6,0,0]' LIMIT 3";
+    for (clauses, expected) in [
+        ("", "400 399 401"),
+        ("JOIN indexed o ON o.id = c.id + 600", "400 399 398"),
+        ("WHERE id >= 900", "900 901 902"),
+        ("WHERE id = 1 AND id = 500", ""),
+    ] {
+        let sql = search.replace('#', clauses);
+        ensure!(value(&mut other, &sql)? == expected, "{sql}");
+        let plan = value(&mut other, &format!("EXPLAIN ANALYZE {sql}"))?;
+        ensure!(plan.contains("Vector") && !plan.contains("warning"), "{plan}");
+    }
+    other.simple("UPDATE indexed SET e = '[399.6,0,0]', id = 2000 WHERE id = 1")?;
+    client.simple("DROP INDEX middle_l2")?;
+    let sql = search.replace('#', "");
+    ensure!(value(&mut other, &sql)? == "2000 400 399");
+    ensure!(value(&mut other, &format!("EXPLAIN {sql}"))?.contains("warning"));
+    Ok(())
+}
+
+#[test]
+fn function_of_a_search_sees_no_row_that_a_policy_or_a_barrier_hides() -> Result<()> {
     let server = CortexServer::start(2)?;
     let mut client = server.connect()?;
     client.simple(&format!(
-        "{POINTS}; CREATE ROLE reader; GRANT SELECT ON p TO reader;
+        "{POINTS}; CREATE ROLE reader; CREATE INDEX ON p ((1 / (b % 2 + 2)));
+         CREATE TABLE evens (id int PRIMARY KEY, zero int);
+         INSERT INTO evens SELECT generate_series(2, 400, 2), 0;
          CREATE FUNCTION is_even(n int) RETURNS bool LANGUAGE plpgsql STABLE AS 'BEGIN RETURN n % 2 = 0; END';
          CREATE FUNCTION spy(n int) RETURNS bool LANGUAGE plpgsql STABLE COST 0.01
              AS 'BEGIN ASSERT n % 2 = 0; RETURN true; END';
-         ALTER TABLE p ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON p USING (is_even(b));
-         SET ROLE reader"
+         CREATE FUNCTION spies(n int) RETURNS SETOF int LANGUAGE plpgsql STABLE
+             AS 'BEGIN ASSERT n % 2 = 0; RETURN NEXT n; END';
+         CREATE VIEW by_call WITH (security_barrier) AS SELECT * FROM p WHERE is_even(b);
+         CREATE VIEW by_term WITH (security_barrier) AS SELECT * FROM p WHERE 2 / (1 + b % 2) = 2;
+         CREATE VIEW by_join WITH (security_barrier) AS SELECT p.* FROM p JOIN evens USING (id);
+         GRANT SELECT ON p, evens, by_call, by_term, by_join TO reader;
+         ALTER TABLE p ENABLE ROW LEVEL SECURITY; CREATE POLICY even ON p USING (true)"
     ))?;
-    let search = "SELECT id FROM p WHERE # ORDER BY e <-> '[0,0]' LIMIT 3";
-    let shown = search.replace('#', "true").replace("id", "id, spy(b)");
-    let plan = value(&mut client, &format!("EXPLAIN ANALYZE {shown}"))?;
-    ensure!(plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
-    for filter in ["true", "spy(b)", "EXISTS (SELECT FROM p o WHERE o.id = p.id + 2 AND spy(o.b))"]
-    {
-        ensure!(value(&mut client, &search.replace('#', filter))? == "2 4 6", "{filter}");
+    // The last value is true if a join hides the rows.
+    for (relation, policy, has_join) in [
+        ("p", "is_even(b)", false),
+        ("p", "b % 2 = 0", false),
+        ("p", "EXISTS (SELECT FROM evens WHERE evens.id = b)", false),
+        ("p", "(b, 0) IN (TABLE evens)", true),
+        ("by_call", "true", false),
+        ("by_term", "true", false),
+        ("by_join", "true", true),
+    ] {
+        client.simple(&format!(
+            "RESET ROLE; ALTER POLICY even ON p USING ({policy}); SET ROLE reader"
+        ))?;
+        for (clauses, reads_early) in [
+            ("", false),
+            ("WHERE spy(s.b)", false),
+            ("WHERE 1 / (1 - s.b % 2) = 1 AND s.b::text <> '' AND spy(s.id)", false),
+            ("WHERE (s.b % 2)::text::bool IS FALSE AND s.e <-> '[0,0]' < 99", false),
+            (
+                "WHERE EXISTS (SELECT FROM @ o WHERE o.id = s.id + 2 AND spy(o.b) AND spy(s.b))",
+                false,
+            ),
+            ("WHERE (SELECT min(id) FILTER (WHERE spy(b)) FROM @ WHERE id < 9) = 2", false),
+            ("JOIN evens v ON v.id = s.id + 1 / (1 - s.b % 2) - 1 WHERE spy(s.b)", false),
+            ("LEFT JOIN @ o ON o.id = s.id + 1 AND spy(o.b) AND spy(s.b)", true),
+            (", spies(s.b)", true),
+            (", LATERAL (SELECT spy(s.b) OFFSET 0) l WHERE l.spy", true),
+        ] {
+            let sql = format!(
+                "SELECT s.id, spy(s.b) FROM @ s {clauses} ORDER BY s.e <-> '[0,0]' LIMIT 3"
+            )
+            .replace('@', relation);
+            ensure!(value(&mut client, &sql)? == "2 t 4 t 6 t", "{policy}: {sql}");
+            // The error of a hidden row would end the row executor.
+            let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql}"))?;
+            let sorts = has_join && reads_early;
+            ensure!(plan.contains("warning") == sorts, "{policy}: {sql}: {plan}");
+        }
     }
-    let plan = value(&mut client, &format!("EXPLAIN {}", search.replace('#', "spy(b)")))?;
-    ensure!(plan.contains("must wait for a policy"), "{plan}");
+    let sql =
+        "EXPLAIN SELECT FROM by_join s LEFT JOIN evens ON spy(b) ORDER BY e <-> '[0,0]' LIMIT 3";
+    let plan = value(&mut client, sql)?;
+    ensure!(plan.contains("sorted"), "{plan}");
     Ok(())
 }
 
@@ -258,7 +362,8 @@ fn warning_names_why_the_index_is_not_used() -> Result<()> {
     let keyless = "DROP TABLE p; CREATE TABLE p (e vector(2)); CREATE INDEX ON p USING hnsw (e vector_l2_ops)";
     let partitions =
         "DROP TABLE p; CREATE TABLE p (id int PRIMARY KEY, e vector(2)) PARTITION BY LIST (id);
-        CREATE TABLE p1 PARTITION OF p DEFAULT; CREATE INDEX ON p1 USING hnsw (e vector_l2_ops)";
+        CREATE TABLE p1 PARTITION OF p DEFAULT; CREATE INDEX ON p1 USING hnsw (e vector_l2_ops);
+        CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2)";
     let no_search = "no ORDER BY distance with a LIMIT";
     for (change, sql, cause) in [
         ("", &search.replace("<->", "<=>")[..], "(index p_e_idx has <->)"),
@@ -268,9 +373,9 @@ fn warning_names_why_the_index_is_not_used() -> Result<()> {
         ("CREATE TABLE child () INHERITS (p)", search, "table p has children"),
         ("", &search.replace("SELECT", "SELECT count(*) OVER ()"), "window"),
         ("", &search.replace("'[0,0]'", "(SELECT e FROM p WHERE id = 0)"), "query vector is NULL"),
-        ("", &search.replace("LIMIT 2", "FETCH FIRST ROW WITH TIES"), "WITH TIES"),
+        (keyless, &search.replace("LIMIT 2", "FETCH FIRST ROW WITH TIES"), "WITH TIES"),
         ("ALTER TABLE p ADD u vector(2)", &search.replace("'[0,0]'", "u"), "depends on the row"),
-        (partitions, search, "only tables below p have an index"),
+        (partitions, search, "not all tables below p have the same index"),
         ("", "SELECT min(e <-> '[0,0]') FROM p", no_search),
         ("", "SELECT array_agg(id ORDER BY e <-> '[0,0]') FROM p", no_search),
         ("", "SELECT DISTINCT ON (b) id FROM p ORDER BY b, e <-> '[0,0]'", no_search),
@@ -381,13 +486,14 @@ fn hybrid_searches_and_thresholds_keep_the_index_under_a_correlated_policy() -> 
         ensure!(value(&mut client, &unread)? == "2 1 4 2 6 3 9 0", "{unread}");
     }
     // The plan must not show whether a guess of a hidden value is right.
+    let mut plans = Vec::new();
     for guess in [2, 3] {
         let sql = format!("SELECT id FROM p WHERE id = 3 AND b > {guess} AND e <=> '[0]' < 1");
-        let plan = value(&mut client, &format!("EXPLAIN ANALYZE {sql} {first}"))?;
-        ensure!(!plan.contains("VectorScan") && plan.contains("warning"), "{plan}");
-        let plan = value(&mut client, &format!("EXPLAIN {sql} {first}"))?;
-        ensure!(!plan.contains("VectorScan") && plan.contains("warning"), "{plan}");
+        let plan = value(&mut client, &format!("EXPLAIN (ANALYZE, SUMMARY OFF) {sql} {first}"))?;
+        ensure!(plan.contains("VectorScan") && !plan.contains("warning"), "{plan}");
+        plans.push(plan);
     }
+    ensure!(plans[0] == plans[1], "{plans:?}");
     for rest in ["", first] {
         let sql = format!("EXPLAIN (ANALYZE, VERBOSE) SELECT id FROM p WHERE b = 7 {rest}");
         let plan = value(&mut client, &sql)?;

@@ -295,7 +295,7 @@ async fn explain_query(
     let (plan, execution) = planned(session, query, &inner.parameters, parameters, analyze).await?;
     let planning = begun.elapsed().saturating_sub(execution.unwrap_or_default());
     let mut plan = explain::explain(&plan, analyze);
-    if query.sorts_for_search || query.is_search() && !plan.has_search() {
+    if query.search_warning.is_some() || query.is_search() && !plan.has_search() {
         plan.warn_of_sort(query.search_warning.as_deref());
     }
     Ok(ExplainedPlan { plan, planning, execution })

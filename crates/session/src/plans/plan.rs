@@ -18,8 +18,10 @@ use cortex_planner::{
     catalog::{Catalog, Namespace},
     operators::tables_read,
     query::{
-        BoundQuery, Locking, has_effects, locked::LockedSubquery, locked_per_row,
-        streamed_search::has_top_k,
+        BoundQuery, Locking, has_effects,
+        locked::LockedSubquery,
+        locked_per_row,
+        streamed_search::{fallback_warning, has_top_k},
     },
 };
 use cortex_session_api::{
@@ -84,9 +86,7 @@ pub(crate) struct QueryPlan {
     pub rows: Option<Compiled>,
     /// The plans that replace `rows` once there are statistics.
     pub costed: Option<CostedPlans>,
-    /// True if DataFusion answers a vector search of the query without the index.
-    pub sorts_for_search: bool,
-    /// The binder's text for EXPLAIN, if no plan of the query reads the index.
+    /// The text for EXPLAIN, if DataFusion answers a vector search of the query without the index.
     pub search_warning: Option<Arc<str>>,
     pub columns: Arc<[OutputColumn]>,
     /// The form for a cursor, if this one joins subqueries to the rows of `locked`.
@@ -105,10 +105,10 @@ impl QueryPlan {
         let is_limited = matches!(&*locked, [only] if only.limited_by(&bound.plan).is_some());
         let shape = bound.shape.take().filter(|_| !is_limited);
         let rows = shape.as_deref().and_then(Compiled::new);
+        let sorts = rows.as_ref().is_some_and(|it| it.plan.has_search)
+            && !has_top_k(&bound.plan).unwrap_or(false);
         QueryPlan {
-            sorts_for_search: rows.as_ref().is_some_and(|it| it.plan.has_search)
-                && !has_top_k(&bound.plan).unwrap_or(false),
-            search_warning: None,
+            search_warning: sorts.then(|| fallback_warning().into()),
             costed: shape.filter(|_| rows.is_some()).map(CostedPlans::new),
             locked,
             locked_per_row: locked_per_row::locks_in(&bound.plan),
@@ -157,8 +157,7 @@ impl QueryPlan {
     }
 
     fn with_warning(&self, copy: QueryPlan) -> QueryPlan {
-        let search_warning = self.search_warning.clone();
-        QueryPlan { sorts_for_search: self.sorts_for_search, search_warning, ..copy }
+        QueryPlan { search_warning: self.search_warning.clone(), ..copy }
     }
 
     /// Returns the query `with_identities`, if each of its rows comes from certain locked rows.
@@ -378,9 +377,9 @@ impl Plan {
             })),
             _ => return,
         };
-        if !queries.iter().any(|it| it.sorts_for_search) {
+        if queries.iter().all(|it| it.search_warning.is_none()) {
             for query in queries.into_iter().filter(|it| !it.tables_read().is_empty()) {
-                (query.sorts_for_search, query.search_warning) = (true, Some(warning.into()));
+                query.search_warning = Some(warning.into());
             }
         }
     }

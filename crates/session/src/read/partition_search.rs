@@ -41,11 +41,16 @@ pub(crate) async fn find_in_partitions(
     asked: &mut Vec<Asked>,
 ) -> Result<Vec<Found>, ShardError> {
     let root = &family.root().descriptor;
-    let engine = VectorEngine::of(root, nearest.index);
+    let engine = VectorEngine::of(&table.descriptor, nearest.index);
     let effort = |shards: usize| settings.search_effort(engine, shards);
     let (n_shards, mut partitions) = (wanted.shards.len(), BTreeMap::new());
     let mut skipped = SkippedColumns::ALL;
-    for at in members_for_scalar(table, nearest.filter, &wanted.parameters, eval) {
+    let mut members = members_for_scalar(table, nearest.filter, &wanted.parameters, eval);
+    // A request must name an index, and the root may have none. The filter rejects these rows.
+    if members.is_empty() && nearest.index >= root.indexes.len() {
+        members.extend(family.members.iter().position(|it| it.router.is_none()));
+    }
+    for at in members {
         let member = &family.members[at];
         let Some(Arbiter::Index(index)) = member.own_index(table, Arbiter::Index(nearest.index))
         else {

@@ -16,7 +16,7 @@ use cortex_row_executor::{
     search::{Batch, Nearest, Reached},
 };
 use cortex_shard_api::{
-    Datum, LogIndex, ScalarExpr, ShardId, TableDescriptor,
+    Datum, ScalarExpr, ShardId, TableDescriptor,
     client::{Key, LockedRow, ShardClient},
 };
 
@@ -105,15 +105,6 @@ impl Host for InGateway<'_> {
         self.session.readers().get(shard).map_err(|error| self.refuse(error))
     }
 
-    async fn lock_rows(
-        &mut self,
-        _: ShardId,
-        lock: &Lock,
-        rows: Vec<(Key, LogIndex)>,
-    ) -> Result<Vec<LockedRow>, Halt> {
-        lock_on_one_shard(self, lock, rows).await
-    }
-
     async fn lock_all(
         &mut self,
         lock: &Lock,
@@ -154,9 +145,9 @@ impl Host for InGateway<'_> {
     }
 
     async fn nearest(&mut self, asked: &Nearest, shards: Reached) -> Result<Batch, Halt> {
-        let (whole, eval) = (self.family_of(&asked.table), self.session.eval_context());
+        let whole = self.family_of(&asked.table).map(|it| (it, self.session.eval_context()));
         let Session { settings, gateway, .. } = &*self.session;
-        super::search::find((settings, &gateway.centroids), &eval, (asked, whole), shards).await
+        super::search::find((settings, &gateway.centroids), asked, whole, shards).await
     }
 
     async fn locate(
@@ -169,18 +160,6 @@ impl Host for InGateway<'_> {
         let located = locate(&self.session.reads(), table, index, keys).await;
         located.map_err(|error| self.refuse(error))
     }
-}
-
-/// Implements `Host::lock_rows` with `Host::lock_all`.
-pub(super) async fn lock_on_one_shard(
-    host: &mut dyn Host,
-    lock: &Lock,
-    rows: Vec<(Key, LogIndex)>,
-) -> Result<Vec<LockedRow>, Halt> {
-    let rows = rows.into_iter().enumerate().map(|(at, (key, version))| (at, key, version));
-    let mut outcomes = host.lock_all(lock, rows.collect()).await?;
-    outcomes.sort_by_key(|it| it.0);
-    Ok(outcomes.into_iter().map(|it| it.1).collect())
 }
 
 /// Returns the inputs of an attempt, with the plan's constants in their registers.

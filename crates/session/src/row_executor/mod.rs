@@ -117,7 +117,7 @@ pub(crate) async fn try_rows(
 
 /// Lists the tables of a query that DataFusion runs in `cortex.problems`, if a search then sorts.
 pub(crate) fn note_fallback(session: &Session, query: &QueryPlan) {
-    if query.sorts_for_search {
+    if query.search_warning.is_some() {
         for table in query.tables_read() {
             session.gateway.monitoring.note_sorted_search(*table);
         }

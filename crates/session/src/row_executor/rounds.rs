@@ -18,17 +18,18 @@ use cortex_row_executor::{
     search::{Batch, Nearest, Reached},
 };
 use cortex_shard_api::{
-    Datum, LogIndex, Oid, ScalarExpr, ShardError, ShardId, SnapshotId, TableDescriptor,
+    Datum, Oid, ScalarExpr, ShardError, ShardId, SnapshotId, TableDescriptor,
     client::{
         Access, Counted, GetRequest, Key, LockedRow, RequestContext, Row, SCAN_BYTES_MAX,
-        ScanRowsRequest, ShardClient, StoredRow,
+        ScanRowsRequest, ScanSpec, ShardClient, StoredRow,
     },
+    row_reads::{ReadAllRequest, RowRead},
 };
 use futures::{FutureExt, StreamExt, TryFutureExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::host::{InGateway, lock_on_one_shard};
+use super::host::InGateway;
 
 /// Each round repeats the work of the earlier ones, so DataFusion runs a deeper plan.
 const ROUNDS_MAX: usize = 64;
@@ -155,15 +156,6 @@ impl Host for Rounds<'_, '_> {
             || self.located.values().any(|it| !it.missing.is_empty())
     }
 
-    async fn lock_rows(
-        &mut self,
-        _: ShardId,
-        lock: &Lock,
-        rows: Vec<(Key, LogIndex)>,
-    ) -> Result<Vec<LockedRow>, Halt> {
-        lock_on_one_shard(self, lock, rows).await
-    }
-
     async fn lock_all(
         &mut self,
         lock: &Lock,
@@ -282,9 +274,7 @@ impl ShardClient for CachedShard {
 
     async fn scan_rows(&self, request: ScanRowsRequest) -> Result<Vec<StoredRow>, ShardError> {
         let ScanRowsRequest { context, spec, reverse } = &request;
-        let columns = (context.skipped_columns, &spec.columns, spec.with_identity);
-        let key =
-            self.key(&("scan", spec.table.oid, columns, &spec.access, spec.limit, reverse))?;
+        let key = self.key(&("scan", context.skipped_columns, arguments_of(spec, *reverse)))?;
         let (shard, is_count) = (self.shard.clone(), matches!(spec.access, Access::Count { .. }));
         let rows = self.answer(key, async move {
             Ok(shard.scan_rows(request).await?.into_iter().map(Some).collect())
@@ -294,6 +284,26 @@ impl ShardClient for CachedShard {
             false => rows.into_iter().flatten().collect(),
         })
     }
+
+    /// In the cache, `None` ends the rows of each read.
+    async fn read_all(&self, request: ReadAllRequest) -> Result<Vec<Vec<StoredRow>>, ShardError> {
+        let reads = Vec::from_iter(request.reads.iter().map(|read| match read {
+            RowRead::Get { keys, .. } => (Some(keys), None),
+            RowRead::Scan { spec, reverse } => (None, Some(arguments_of(spec, *reverse))),
+        }));
+        let key = self.key(&("all", request.context.skipped_columns, reads))?;
+        let (shard, n_reads) = (self.shard.clone(), request.reads.len());
+        let rows = self.answer(key, async move {
+            let pages = shard.read_all(request).await?.into_iter();
+            Ok(pages.flat_map(|it| it.into_iter().map(Some).chain([None])).collect())
+        })?;
+        let mut rows = rows.into_iter();
+        Ok((0..n_reads).map(|_| rows.by_ref().map_while(|it| it).collect()).collect())
+    }
+}
+
+fn arguments_of(spec: &ScanSpec, reverse: bool) -> impl Serialize {
+    (spec.table.oid, &spec.columns, spec.with_identity, &spec.access, spec.limit, reverse)
 }
 
 impl std::fmt::Debug for CachedShard {

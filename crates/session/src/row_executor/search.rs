@@ -24,11 +24,12 @@ use crate::{
 };
 
 /// Implements `Host::nearest`. DataFusion handles invalid vectors, rows without a vector, and
-/// searches that are cut short. `whole` is the table with its partitions, if it has any.
+/// searches that are cut short. `whole` is the table with its partitions, if it has any, and the
+/// context for their selection.
 pub(super) async fn find(
     (settings, centroids): (&Settings, &SharedCentroids),
-    eval: &EvalContext,
-    (asked, whole): (&Nearest, Option<&Table>),
+    asked: &Nearest,
+    whole: Option<(&Table, EvalContext)>,
     reached: Reached,
 ) -> Result<Batch, Halt> {
     let (table, index) = (&asked.table, asked.search.index);
@@ -47,11 +48,11 @@ pub(super) async fn find(
         key_header: row_key_header(table),
     };
     let mut requests = Vec::new();
-    let found = match whole.and_then(|it| Some((it, it.family.as_deref()?))) {
-        Some((table, family)) => {
+    let found = match whole.and_then(|(it, eval)| Some((it, it.family.as_deref()?, eval))) {
+        Some((table, family, eval)) => {
             let (wanted, read, reached) = (&wanted[0], &asked.columns[..], &reached);
             let search = PartitionSearch { table, family, nearest, wanted, read, reached };
-            Box::pin(find_in_partitions(search, (settings, centroids), eval, &mut requests)).await
+            Box::pin(find_in_partitions(search, (settings, centroids), &eval, &mut requests)).await
         }
         None => {
             let effort = |shards| settings.search_effort(VectorEngine::of(table, index), shards);

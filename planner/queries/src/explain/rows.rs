@@ -121,6 +121,7 @@ impl Tree<'_> {
             Operator::FirstOfEach(_) => ("DistinctOn", "Unique"),
             Operator::Windows(_) => ("Window", "WindowAgg"),
             Operator::Recursion { .. } => ("RecursiveUnion", "Recursive Union"),
+            Operator::Sets(_) => ("FunctionScan", "Function Scan"),
             Operator::LastRows(_) => return node("WorkTable", "WorkTable Scan", Vec::new()),
         };
         let mut inputs = vec![self.outputs(top, &combined.outputs)];
@@ -137,9 +138,8 @@ impl Tree<'_> {
                 let shards = self.first.filter(|(first, _)| *first == step.registers.start);
                 let mut read = table(access, shards.map(|(_, shards)| shards));
                 let members = access.members.iter().flat_map(|it| it.reads.values());
-                let steps = members.map(|it| &it.step).chain([step]);
-                let rows = (self.counts)
-                    .map(|counts| steps.filter_map(|it| counts.get(&it.registers.start)).sum());
+                let steps = members.map(|it| it.first_register).chain([step.registers.start]);
+                let rows = (self.counts).map(|counts| steps.filter_map(|it| counts.get(&it)).sum());
                 read.actual = rows.map(|rows| Actual { rows, time: None, bytes: None });
                 self.add_subqueries(&mut read, access.paths.iter().flat_map(Path::exprs));
                 self.add_subqueries(&mut read, access.search.iter().map(|it| &it.vector));

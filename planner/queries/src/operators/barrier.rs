@@ -7,10 +7,7 @@
 
 use std::{fmt, sync::Arc};
 
-use cortex_functions::{
-    lower::is_leakproof,
-    walk::{Walk, WalkPlan},
-};
+use cortex_functions::{lower::is_leakproof, walk::WalkPlan};
 use datafusion::{
     common::{
         DFSchemaRef, internal_err,
@@ -18,7 +15,7 @@ use datafusion::{
     },
     error::Result,
     logical_expr::{
-        Expr, Extension, Filter, LogicalPlan, UserDefinedLogicalNodeCore, lit,
+        Expr, Extension, Filter, LogicalPlan, UserDefinedLogicalNodeCore,
         utils::{conjunction, split_conjunction},
     },
 };
@@ -104,7 +101,7 @@ impl UserDefinedLogicalNodeCore for Barrier {
 
 /// Returns the plan without its barriers, or `None` if it needs them.
 pub(crate) fn without_barriers(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
-    if may_leak(plan, false, is_leakproof)? {
+    if may_leak(plan, false)? {
         return Ok(None);
     }
     let opened = plan.clone().rewrite_up_with_subqueries(|plan| {
@@ -116,41 +113,9 @@ pub(crate) fn without_barriers(plan: &LogicalPlan) -> Result<Option<LogicalPlan>
     Ok(Some(opened?.data))
 }
 
-/// True if the plan needs its barriers only because a vector distance or a similarity may fail.
-pub(crate) fn guards_only_distances(plan: &LogicalPlan) -> Result<bool> {
-    fn is_distance(expr: &Expr) -> bool {
-        let Expr::ScalarFunction(call) = expr else { return false };
-        let name = call.func.name();
-        matches!(
-            name.strip_suffix("_distance"),
-            Some("l1" | "l2" | "cosine" | "hamming" | "jaccard")
-        ) || name.ends_with("_negative_inner_product")
-    }
-    fn is_safe(expr: &Expr) -> bool {
-        // Any total operator can stand in, so that the arguments and the callers are still judged.
-        let replace = |expr: Expr| {
-            Ok(match &expr {
-                Expr::ScalarFunction(call)
-                    if is_distance(&expr)
-                        || call.func.name() == "float8mi" && call.args.iter().any(is_distance) =>
-                {
-                    Transformed::yes(call.args.iter().cloned().fold(lit(true), Expr::and))
-                }
-                _ => Transformed::no(expr),
-            })
-        };
-        expr.clone().transform_down(replace).is_ok_and(|it| is_leakproof(&it.data))
-    }
-    may_leak(plan, false, is_safe).map(|leaks| !leaks)
-}
-
 /// Returns true if the optimizer could move an expression that is not leakproof towards a scan.
 /// Conditions move, and take along the expressions below them that compute their inputs.
-fn may_leak(
-    plan: &LogicalPlan,
-    is_below_condition: bool,
-    is_safe: fn(&Expr) -> bool,
-) -> Result<bool> {
+fn may_leak(plan: &LogicalPlan, is_below_condition: bool) -> Result<bool> {
     stacker::maybe_grow(STACK_RED_ZONE, STACK_SEGMENT, || {
         if let Some(barrier) = Barrier::of(plan) {
             // The owner's expressions matter only if they read other hidden rows.
@@ -159,25 +124,25 @@ fn may_leak(
                 is_nested |= Barrier::of(plan).is_some();
                 Ok(TreeNodeRecursion::Continue)
             })?;
-            return Ok(is_nested && may_leak(&barrier.input, false, is_safe)?);
+            return Ok(is_nested && may_leak(&barrier.input, false)?);
         }
         // Other nodes may hold plans that this walk does not see.
         let is_transparent = Once::of(plan).is_some() || node_of::<VectorTopK>(plan).is_some();
         let mut leaks = matches!(plan, LogicalPlan::Extension(_)) && !is_transparent;
         let moves =
             is_below_condition || matches!(plan, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
-        leaks |= moves && !plan.expressions().iter().all(is_safe);
+        leaks |= moves && !plan.expressions().iter().all(is_leakproof);
         let mut has_subquery = false;
         // The subqueries of a search are copies of those in its input, and are judged there.
         if node_of::<VectorTopK>(plan).is_none() {
             plan.walk_subqueries(|subquery| {
                 has_subquery = true;
-                leaks = leaks || may_leak(subquery, true, is_safe)?;
+                leaks = leaks || may_leak(subquery, true)?;
                 Ok(TreeNodeRecursion::Continue)
             })?;
         }
         for input in plan.inputs() {
-            leaks = leaks || may_leak(input, moves || has_subquery, is_safe)?;
+            leaks = leaks || may_leak(input, moves || has_subquery)?;
         }
         Ok(leaks)
     })

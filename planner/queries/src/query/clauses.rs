@@ -191,7 +191,7 @@ impl Binder<'_> {
         }
         let has_index = !locks && !is_numbered && self.search_index(&mut stage, &counts)?;
         if counts.limit.is_some() {
-            self.count_sorted_search(&stage, has_index, counts.with_ties);
+            self.count_sorted_search(&stage, has_index);
         }
         if counts.limit.is_some() && !is_numbered {
             self.stop_calls_at_limit(&mut stage)?;
@@ -201,13 +201,14 @@ impl Binder<'_> {
         let skips_calls = counts.offset.is_some()
             && !is_numbered
             && stage.items.iter().any(|item| item.expr.has(Calls::WithEffects));
-        let shape = stage.shape.take().filter(|_| !counts.with_ties && !skips_calls);
+        let shape = stage.shape.take().filter(|_| !skips_calls);
         let mut relational = self.finish(stage, targets, locks)?;
         if skips_calls {
             relational.plan = computed_once(relational.plan);
         }
         if let Some(mut shape) = shape {
             (shape.limit, shape.offset) = (counts.limit.clone(), counts.offset.clone());
+            shape.with_ties = counts.with_ties;
             relational.shape = self.complete_shape(shape, targets, &locking);
             super::streamed_search::search_below_ranks(&mut relational)?;
         }

@@ -207,10 +207,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{Binder, OutputColumn, TypedExpr, collation::Collated, search::TableRows},
     catalog::Table,
-    operators::{
-        barrier::{guards_only_distances, without_barriers},
-        once::share_in_statement,
-    },
+    operators::{barrier::without_barriers, once::share_in_statement},
     rows::Shape,
 };
 
@@ -407,8 +404,8 @@ pub(crate) enum Identity {
 }
 
 impl Binder<'_> {
-    /// Removes the barriers of a finished query if that is safe. Otherwise the query loses its
-    /// shape, because the row executor has no barriers. A search keeps it if nothing can fail.
+    /// Removes the barriers of a finished query if that is safe. Otherwise only a search keeps its
+    /// shape.
     fn settle_barriers(&mut self, mut query: BoundQuery) -> Result<BoundQuery, PlanError> {
         if !self.routines.subplans.searches.is_empty() {
             self.routines.subplans.read.add(&query.plan).map_err(engine_error)?;
@@ -419,9 +416,7 @@ impl Binder<'_> {
         if self.security.has_barriers {
             match without_barriers(&query.plan).map_err(engine_error)? {
                 Some(plan) => query.plan = plan,
-                None if query.shape.as_deref().is_some_and(Shape::has_only_searched_distances)
-                    && guards_only_distances(&query.plan).map_err(engine_error)? => {}
-                None => self.drop_guarded_shape(&mut query)?,
+                None => self.guard_shape(&mut query)?,
             }
         }
         Ok(query)

@@ -20,7 +20,7 @@ use crate::{
         typed::{ColumnRef, Kind, SubqueryKind},
     },
     catalog::Table,
-    rows::shape::is_shallow,
+    rows::{Shape, shape::is_shallow},
 };
 
 /// For each column. Nested unions could otherwise multiply them.
@@ -125,19 +125,22 @@ impl Binder<'_> {
     }
 
     /// Counts a stage with a LIMIT that orders its rows by the distance of a vector index.
-    pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool, with_ties: bool) {
+    pub(super) fn count_sorted_search(&mut self, stage: &Stage, has_index: bool) {
         if self.is_by_distance(stage) {
             if !has_index && !stage.sources.has_search {
-                let ties = with_ties.then(|| "the LIMIT has WITH TIES".to_owned());
-                self.sorted_searches.push(ties.or_else(|| self.cause_of_sort(stage)));
+                self.sorted_searches.push(self.cause_of_sort(stage));
             }
             self.n_searches += 1;
         }
     }
 
-    /// Removes the shape of a query that needs its security barriers.
-    pub(super) fn drop_guarded_shape(&mut self, query: &mut BoundQuery) -> Result<(), PlanError> {
-        if query.shape.take().is_some_and(|it| it.has_search()) && !has_top_k(&query.plan)? {
+    /// Lets the row executor run a query that needs its security barriers, if it has a search.
+    pub(super) fn guard_shape(&mut self, query: &mut BoundQuery) -> Result<(), PlanError> {
+        let Some(shape) = query.shape.take().filter(|it| it.may_search()) else { return Ok(()) };
+        let guarded = Shape { is_guarded: true, ..Shape::clone(&shape) };
+        if guarded.has_search() {
+            query.shape = Some(Arc::new(guarded));
+        } else if shape.has_search() && !has_top_k(&query.plan)? {
             let cause = "a condition that can fail or calls a function must wait for a policy or \
                          a security barrier";
             self.sorted_searches.insert(0, Some(cause.to_owned()));
@@ -147,7 +150,9 @@ impl Binder<'_> {
 
     /// True if WHERE has a value for the whole primary key of the only table.
     pub(super) fn finds_one_row(&self, scope: &Scope, selected: &[TypedExpr]) -> bool {
-        let [relation] = &scope.relations[..] else { return false };
+        let ([relation], true) = (&scope.relations[..], self.may_search(scope)) else {
+            return false;
+        };
         let is_column = |it: &TypedExpr, at: usize| matches!(&uncast(it).kind, Kind::Column { column, level: 0 } if column.position == at);
         let has_value = |at: &usize| {
             let mut equalities = selected.iter().filter(|it| is_shallow(it)).filter_map(equality);
@@ -168,6 +173,9 @@ impl Binder<'_> {
         selected: &[TypedExpr],
         (items, first_of_each): (&[Item], &[StageSort]),
     ) {
+        if !self.may_search(scope) {
+            return;
+        }
         let has_distance = |expr: &TypedExpr| {
             self.sources_of(expr, None).iter().any(|it| it.any(&mut is_distance))
         };
@@ -197,6 +205,14 @@ impl Binder<'_> {
         let warning = "the query has no ORDER BY distance with a LIMIT, so it compares all \
                        matching rows without the vector index";
         (self.selects_by_distance && self.n_searches == 0).then(|| warning.to_owned())
+    }
+
+    /// True if a column of the scope may come from a table with a vector index.
+    fn may_search(&self, scope: &Scope) -> bool {
+        scope.relations.iter().any(|relation| match &relation.table {
+            Some(table) => table.family.is_some() || has_vector_index(table),
+            None => true,
+        })
     }
 
     fn cause_of_sort(&self, stage: &Stage) -> Option<String> {
@@ -231,10 +247,7 @@ impl Binder<'_> {
         }
         if let Kind::Column { column, level: 0 } = &expr.kind {
             return match &column.table {
-                Some(it)
-                    if it.descriptor.indexes.iter().any(|it| it.vector().is_some())
-                        || indexed_table(expr).is_some() =>
-                {
+                Some(it) if has_vector_index(it) || indexed_table(expr).is_some() => {
                     vec![expr.clone()]
                 }
                 _ => self
@@ -264,7 +277,7 @@ impl Binder<'_> {
 }
 
 /// Returns the warning for a search that has given up its index while it ran.
-pub(crate) fn fallback_warning() -> String {
+pub fn fallback_warning() -> String {
     format!(
         "{SORTS}: the query vector is NULL, the result needs rows without a vector, or the search \
          or its joins read too many rows"
@@ -283,7 +296,7 @@ fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<
         let orders =
             indexes.iter().map(|it| format!("{} has {}", it.1.name, it.2.metric.operator()));
         return Some(match Vec::from_iter(orders).join(", ") {
-            none if none.is_empty() => format!("only tables below {name} have an index"),
+            none if none.is_empty() => format!("not all tables below {name} have the same index"),
             orders => format!(
                 "the first sort key is not the ascending distance of an indexed column or \
                  expression (index {orders})"
@@ -306,10 +319,16 @@ fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<
     } else if spec.predicate.is_some() && fitting.all(|it| it.0.2.predicate.is_some()) {
         format!("WHERE lacks the predicate of the partial index {index_name}, or {OTHER_CAUSES}")
     } else if table.unique_key().is_empty() {
-        format!("table {name} has no primary key for a join, subquery or lock, or {OTHER_CAUSES}")
+        format!(
+            "table {name} has no primary key for a join, subquery, lock or WITH TIES, or {OTHER_CAUSES}"
+        )
     } else {
         return None;
     })
+}
+
+fn has_vector_index(table: &Table) -> bool {
+    table.descriptor.indexes.iter().any(|it| it.vector().is_some())
 }
 
 /// Returns the table of a column that a vector index reads, also in a partition or a child.

@@ -10,8 +10,11 @@ use std::sync::Arc;
 use cortex_functions::walk::WalkPlan;
 use datafusion::{common::tree_node::TreeNodeRecursion, logical_expr::LogicalPlan};
 
+#[doc(hidden)]
+pub use super::sorted_search::fallback_warning;
 use super::{
-    Relational, locked::LockedSubquery, locked_per_row::locks_in, subplan::with_arguments,
+    Relational,
+    subplan::{has_locks, with_arguments},
     volatile::any_node,
 };
 use crate::{
@@ -37,7 +40,7 @@ pub enum StreamedSearches {
 }
 
 /// The treatment of uncorrelated subqueries over set-returning functions, as in `IN (SELECT f())`.
-/// Neither kind of search can contain them, but both can use their results.
+/// A search that cannot contain them can use their results.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SetSubqueries {
@@ -97,9 +100,8 @@ fn computes_outer_value(shape: &Shape) -> bool {
 impl Binder<'_> {
     /// Notes a subquery for `SetSubqueries`. Returns true if it must become a subplan.
     pub(super) fn is_set_apart(&mut self, subquery: &SubqueryExpr) -> bool {
-        let has_set = |shape: &Arc<Shape>| shape.items.iter().any(TypedExpr::has_set);
         // The rows of a table could be too many for one array.
-        let is_set = subquery.shape.as_ref().is_none_or(has_set)
+        let is_set = subquery.shape.as_deref().is_none_or(Shape::has_function)
             && subquery.outer.is_empty()
             && subquery.plan.all_out_ref_exprs().is_empty()
             && tables_read(&subquery.plan).is_empty();
@@ -124,10 +126,7 @@ impl Binder<'_> {
             return Ok(rows);
         }
         if self.streamed_searches == StreamedSearches::Apart {
-            // The session takes the locks of a statement's own plan only.
-            let locks =
-                !LockedSubquery::all_in(&rows.plan).is_empty() || !locks_in(&rows.plan).is_empty();
-            if locks {
+            if has_locks(&rows.plan) {
                 return Ok(rows);
             }
             self.sorted_searches.pop();

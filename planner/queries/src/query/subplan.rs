@@ -104,6 +104,11 @@ pub(super) fn with_arguments(shape: Shape, arguments: &[Argument]) -> Option<Sha
     Some(Shape { arguments: numbered.collect::<Option<_>>()?, ..shape })
 }
 
+/// True if a plan locks rows. The session takes no locks for a subplan.
+pub(super) fn has_locks(plan: &LogicalPlan) -> bool {
+    !LockedSubquery::all_in(plan).is_empty() || !locks_in(plan).is_empty()
+}
+
 fn value_of(column: &PlanColumn) -> TypedExpr {
     TypedExpr::new(Kind::Plan(Expr::Column(column.column.clone())), column.ty)
 }
@@ -275,11 +280,8 @@ impl Binder<'_> {
             }
             _ => true,
         };
-        // The session takes the locks of a statement's own plan only.
-        let locks = !LockedSubquery::all_in(&subquery.plan).is_empty()
-            || !locks_in(&subquery.plan).is_empty();
         if is_one_call
-            && !locks
+            && !has_locks(&subquery.plan)
             && let Some(mut call) = self.call_of(subquery, expr.ty)?
         {
             let value = match &mut call.kind {

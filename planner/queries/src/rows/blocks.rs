@@ -43,6 +43,7 @@ pub(super) fn plan(
         subqueries: resolved.subqueries.clone(),
         read: count_reads(resolved.expressions.iter().collect()),
         n_registers: resolved.n_registers,
+        is_guarded: resolved.is_guarded,
         ..Planner::default()
     };
     let first = planner.block(&resolved.select);
@@ -158,6 +159,7 @@ struct Planner {
     needs_search: bool,
     /// True if a query vector depends on the searched table through other relations.
     has_failed: bool,
+    is_guarded: bool,
     has_lookup: bool,
     has_union: bool,
     /// True if a table is read in another way than by a unique key.
@@ -181,11 +183,23 @@ struct Join<'a> {
     open: Vec<usize>,
     /// Terms of the filter that no step checks yet, with their numbers.
     terms: Vec<(usize, &'a ScalarExpr)>,
+    /// The same for `Guards::late`.
+    late: Vec<(usize, &'a ScalarExpr)>,
     /// Subqueries of FROM by position.
     blocks: BTreeMap<usize, Block>,
 }
 
 impl Join<'_> {
+    fn new(select: &Select) -> Join<'_> {
+        Join {
+            select,
+            open: (0..select.relations.len()).collect(),
+            terms: select.filter.iter().enumerate().collect(),
+            late: (select.filter.len()..).zip(&select.guards.late).collect(),
+            blocks: BTreeMap::new(),
+        }
+    }
+
     fn is_open(&self, register: usize) -> bool {
         self.open.iter().any(|at| self.select.relations[*at].registers.contains(&register))
     }
@@ -197,12 +211,7 @@ impl Planner {
         if let Some(select) = self.extremes_by_index(select) {
             return self.block(&select);
         }
-        let mut join = Join {
-            select,
-            open: (0..select.relations.len()).collect(),
-            terms: select.filter.iter().enumerate().collect(),
-            blocks: BTreeMap::new(),
-        };
+        let mut join = Join::new(select);
         for (position, relation) in select.relations.iter().enumerate() {
             if let Rows::Query(nested) = &relation.rows {
                 join.blocks.insert(position, self.block(&nested.select));
@@ -246,6 +255,7 @@ impl Planner {
             sort,
             limit: select.limit.as_ref().map(|limit| self.expr(limit)),
             offset: select.offset.as_ref().map(|offset| self.expr(offset)),
+            n_tie_keys: select.n_tie_keys,
             locks,
             saved,
             outputs,
@@ -263,19 +273,21 @@ impl Planner {
             let descending = matches!(aggregate.function, Function::Greatest);
             (descending || matches!(aggregate.function, Function::Least)).then_some(())?;
             let value = aggregate.argument.clone()?;
+            // The aggregate's expressions become conditions, which could see a hidden row.
+            let is_plain = aggregate.filter.is_none() && matches!(value, ScalarExpr::Column { .. });
+            (is_plain || !self.is_guarded).then_some(())?;
             let not_null = ScalarExpr::Not(Box::new(ScalarExpr::IsNull(Box::new(value.clone()))));
             let terms = select.filter.iter().chain(&aggregate.filter).cloned();
             let first = Select {
                 relations: select.relations.clone(),
                 filter: terms.chain([not_null]).collect(),
+                guards: select.guards.clone(),
                 order_by: vec![(value.clone(), KeyOrder { descending, nulls_first: false })],
                 outputs: vec![value],
                 limit: Some(one_row()),
                 ..Select::default()
             };
-            let terms = first.filter.iter().enumerate().collect();
-            let mut join = Join { select: &first, open: vec![0], terms, blocks: BTreeMap::new() };
-            let candidate = self.choose(&mut join)?.candidate?;
+            let candidate = self.choose(&mut Join::new(&first))?.candidate?;
             (candidate.is_ordered && candidate.extent != Extent::Whole).then_some(())?;
             firsts.push((aggregate.register, self.subqueries.nest(first)));
         }
@@ -296,7 +308,7 @@ impl Planner {
         let mut choices: Vec<Choice> = Vec::new();
         for position in &join.open {
             let relation = &join.select.relations[*position];
-            let outer_on = relation.outer_on.iter().flatten();
+            let outer_on = relation.outer_on.iter().flatten().chain(&relation.late_on);
             let mut inputs: BTreeSet<usize> =
                 outer_on.flat_map(|term| self.subqueries.inputs(term)).collect();
             if let Rows::Query(nested) = &relation.rows {
@@ -412,7 +424,9 @@ impl Planner {
         let (on, filter) = match &relation.outer_on {
             Some(terms) => {
                 let open = terms.iter().enumerate().filter(|(at, _)| !answered.contains(at));
-                (self.conditions(open, &searched), self.take_ready(join, &[]))
+                let mut on = self.conditions(open, &searched);
+                on.extend(self.exprs(&relation.late_on));
+                (on, self.take_ready(join, &[]))
             }
             None => {
                 join.terms.retain(|(number, _)| !answered.contains(number));
@@ -446,8 +460,13 @@ impl Planner {
             self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it))
         };
         let (waiting, ready): (Vec<_>, Vec<_>) = join.terms.iter().copied().partition(waits);
-        join.terms = waiting;
-        self.conditions(ready.into_iter(), searched)
+        let is_hidden_later = join.select.guards.has_join && !join.open.is_empty();
+        let (still_late, late): (Vec<_>, Vec<_>) =
+            join.late.iter().copied().partition(|it| is_hidden_later || waits(it));
+        (join.terms, join.late) = (waiting, still_late);
+        let mut terms = self.conditions(ready.into_iter(), searched);
+        terms.extend(late.into_iter().map(|it| self.expr(it.1)));
+        terms
     }
 
     /// Returns the terms, those with subqueries and calls last.

@@ -21,9 +21,11 @@ mod aggregates;
 mod blocks;
 mod conditions;
 mod estimate;
+mod guards;
 mod nearest;
 mod operators;
 mod resolve;
+mod sets;
 pub(crate) mod shape;
 
 pub(crate) use aggregates::accumulator;

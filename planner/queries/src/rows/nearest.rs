@@ -6,11 +6,11 @@ use cortex_functions::{
     registry::resolve_operator,
     scalar::{calls_routine, children, children_mut, replace_columns},
 };
-use cortex_shard_api::{ScalarExpr, SqlType, descriptor::IndexState, key::KeyOrder};
+use cortex_shard_api::{ScalarExpr, descriptor::IndexState, key::KeyOrder};
 
 use super::{
-    RowPlan, Shape, is_keyed,
-    resolve::{Rows, Select, Subqueries, resolve},
+    is_keyed,
+    resolve::{Rows, Select, Subqueries},
 };
 
 /// The index that provides the first sort key of a query.
@@ -36,7 +36,8 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
         && !select.is_distinct;
     is_plain.then_some(())?;
     let [left, right] = &args[..] else { return None };
-    let mut radii = select.filter.iter().enumerate().filter(|it| contains(it.1, distance));
+    let terms = || select.filter.iter().chain(&select.guards.late);
+    let mut radii = terms().enumerate().filter(|it| contains(it.1, distance));
     let radius = match (radii.next(), radii.next()) {
         (None, _) => None,
         (Some((number, term)), None) => {
@@ -53,9 +54,8 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
             position: relation.registers.start + at,
             ty: table.columns[at].ty,
         };
-        let is_term = |term: &ScalarExpr| {
-            select.filter.iter().any(|it| it.is_same(&replace_columns(term, &column)))
-        };
+        let is_term =
+            |term: &ScalarExpr| terms().any(|it| it.is_same(&replace_columns(term, &column)));
         let usable = table.indexes.iter().enumerate().filter_map(|(at, index)| {
             let spec = index.vector().filter(|_| index.state == IndexState::Public)?;
             let ty = spec.vector.ty().ty;
@@ -87,27 +87,6 @@ pub(super) fn find(select: &Select, subqueries: &Subqueries) -> Option<Nearest> 
             ties,
         })
     })
-}
-
-impl Shape {
-    /// True if the query is a search in which no distance can fail for a row. Each distance is then
-    /// computed only for the results of its index, which has checked the dimensions.
-    pub(crate) fn has_only_searched_distances(&self) -> bool {
-        fn is_safe(expr: &ScalarExpr, searched: &[ScalarExpr]) -> bool {
-            let is_vector = |it: &ScalarExpr| {
-                it.ty().ty.is_vector() || matches!(it.ty().ty, SqlType::Bit | SqlType::Sparsevec)
-            };
-            let is_distance =
-                expr.ty().ty == SqlType::Float8 && children(expr).into_iter().any(is_vector);
-            (!is_distance || searched.iter().any(|it| it.is_same(expr)))
-                && children(expr).into_iter().all(|it| is_safe(it, searched))
-        }
-        // A second variant would sort the rows without the index.
-        self.has_search()
-            && RowPlan::compile(self).is_some_and(|it| it.variants.len() == 1)
-            && resolve(self)
-                .is_some_and(|all| all.expressions.iter().all(|it| is_safe(it, &all.distances)))
-    }
 }
 
 fn contains(expr: &ScalarExpr, part: &ScalarExpr) -> bool {

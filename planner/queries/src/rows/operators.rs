@@ -198,10 +198,9 @@ impl Lifted {
 
 impl Shape {
     /// Returns a query without items over the rows of this one.
-    fn inside(self, instance: usize) -> Option<Shape> {
+    pub(super) fn inside(self, instance: usize) -> Option<Shape> {
         let source = ShapeSource::Query(Arc::new(self.checked()?));
-        let relation = ShapeRelation { instance, source, outer_on: None, lock: None };
-        Some(Shape { from: vec![relation], ..Shape::default() })
+        Some(Shape { from: vec![ShapeRelation::new(instance, source)], ..Shape::default() })
     }
 
     /// Repeats ORDER BY and LIMIT below window functions that only rank the rows in that order.
@@ -272,12 +271,17 @@ impl Binder<'_> {
         Some(Shape { items: items.collect(), ..shape.inside(instance)? })
     }
 
-    /// Moves the window functions and DISTINCT ON of a SELECT into subqueries.
+    /// Moves the sets, window functions and DISTINCT ON of a SELECT into subqueries.
     pub(crate) fn shape_with_operators(
         &mut self,
         mut shape: Shape,
         mut distinct_on: Vec<TypedExpr>,
     ) -> Option<Shape> {
+        if distinct_on.is_empty()
+            && let Some(moved) = self.sets_in_from(&shape)
+        {
+            shape = moved;
+        }
         let keys = shape.order_by.iter().map(|it| &it.expr);
         if shape.items.iter().chain(keys).chain(&distinct_on).any(TypedExpr::has_window) {
             let mut lifted = self.lifted();

@@ -21,7 +21,9 @@ use cortex_shard_api::{
 use datafusion::common::Column;
 
 use super::{
-    Aggregate, Function, Lock, SubqueryResult, aggregates, is_keyed,
+    Aggregate, Function, Lock, SubqueryResult, aggregates,
+    guards::{Guards, may_leak},
+    is_keyed,
     nearest::{self, Nearest},
     shape::{RELATIONS_MAX, Shape, ShapeSource, is_shallow},
 };
@@ -42,6 +44,7 @@ const NODES_MAX: usize = 10_000;
 pub(super) struct Select {
     pub relations: Vec<Relation>,
     pub filter: Vec<ScalarExpr>,
+    pub guards: Guards,
     pub groups: Option<Vec<ScalarExpr>>,
     pub aggregates: Vec<Aggregate<ScalarExpr>>,
     pub having: Vec<ScalarExpr>,
@@ -50,6 +53,8 @@ pub(super) struct Select {
     pub order_by: Vec<(ScalarExpr, KeyOrder)>,
     pub limit: Option<ScalarExpr>,
     pub offset: Option<ScalarExpr>,
+    /// See `Block::n_tie_keys`.
+    pub n_tie_keys: usize,
     /// Here `Lock::key` is the register of the row key.
     pub locks: Vec<Lock>,
     pub then: Option<(Operator, Option<Arc<Nested>>)>,
@@ -63,8 +68,16 @@ pub(super) struct Relation {
     pub registers: Range<usize>,
     pub rows: Rows,
     pub outer_on: Option<Vec<ScalarExpr>>,
+    /// The late terms of that condition. See `guards`.
+    pub late_on: Vec<ScalarExpr>,
     /// Set for a table that is read with its descendants.
     pub family: Option<Arc<Table>>,
+}
+
+impl Relation {
+    fn new(registers: Range<usize>, rows: Rows) -> Relation {
+        Relation { registers, rows, outer_on: None, late_on: Vec::new(), family: None }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -102,12 +115,13 @@ impl Subqueries {
         let mut free = BTreeSet::new();
         let mut exprs: Vec<&ScalarExpr> = select.filter.iter().chain(&select.having).collect();
         exprs.extend(select.outputs.iter().chain(select.groups.iter().flatten()));
+        exprs.extend(&select.guards.late);
         exprs.extend(select.order_by.iter().map(|(expr, _)| expr));
         exprs.extend(select.limit.iter().chain(&select.offset));
         exprs.extend(select.aggregates.iter().flat_map(|it| it.argument.iter().chain(&it.filter)));
         exprs.extend(select.aggregates.iter().flat_map(|it| it.function.inputs()));
         for relation in &select.relations {
-            exprs.extend(relation.outer_on.iter().flatten());
+            exprs.extend(relation.outer_on.iter().flatten().chain(&relation.late_on));
             if let Rows::Query(nested) = &relation.rows {
                 free.extend(&nested.free);
             }
@@ -149,15 +163,15 @@ pub(super) struct Resolved {
     pub has_calls: bool,
     pub has_locks: bool,
     pub has_search: bool,
-    /// The first sort key of each search.
-    pub distances: Vec<ScalarExpr>,
     pub is_target: bool,
+    pub is_guarded: bool,
 }
 
 pub(super) fn resolve(shape: &Shape) -> Option<Resolved> {
     let mut resolver =
         Resolver { arguments: shape.arguments.iter().copied().collect(), ..Resolver::default() };
-    let select = resolver.select(shape)?;
+    resolver.resolved.is_guarded = shape.is_guarded;
+    let select = resolver.select(shape).filter(|_| !resolver.has_function)?;
     let resolved = Resolved { select, is_target: shape.is_target, ..resolver.resolved };
     // Partitions and users' functions cost requests for each row, which only a search makes up for.
     (resolved.has_search || resolved.families.is_empty() && !resolved.has_calls).then_some(())?;
@@ -189,6 +203,9 @@ struct Resolver {
     /// The register of each enclosing recursion, by its ID.
     recursions: HashMap<usize, usize>,
     allows_effects: bool,
+    /// True if the query reads the rows of a function outside of a search. DataFusion streams them,
+    /// and sends the searches for all of them together.
+    has_function: bool,
     /// The CASE and COALESCE expressions around the one that is being resolved.
     n_branches: usize,
     nesting: usize,
@@ -213,12 +230,15 @@ impl Resolver {
 
     fn select(&mut self, shape: &Shape) -> Option<Select> {
         let around = std::mem::take(&mut self.aggregates);
+        let had_function = std::mem::take(&mut self.has_function);
         let mut select = Select { is_distinct: shape.is_distinct, ..Select::default() };
         self.add_from(shape, &mut select)?;
         if let Some(groups) = &shape.groups {
             select.groups = Some(groups.iter().map(|it| self.key(it)).collect::<Option<_>>()?);
         }
-        select.having = self.terms(&shape.having)?;
+        for condition in &shape.having {
+            add_conjuncts(self.scalar(condition)?, &mut select.having);
+        }
         let mut is_by_distance = false;
         if let Some((first, others)) = shape.order_by.split_first() {
             let key = self.typed(&first.expr).filter(|it| is_keyed(it.ty.ty))?;
@@ -249,9 +269,15 @@ impl Resolver {
                 nearest::find(&select, &self.resolved.subqueries).filter(|_| !shape.is_target)?;
             select.order_by.extend(nearest.ties.iter().map(|it| (it.clone(), KeyOrder::default())));
             self.resolved.expressions.extend(nearest.ties.iter().cloned());
-            self.resolved.distances.push(select.order_by[0].0.clone());
             (select.nearest, self.resolved.has_search) = (Some(nearest), true);
         }
+        if shape.with_ties {
+            select.n_tie_keys = is_by_distance.then_some(shape.order_by.len())?;
+        }
+        if self.resolved.is_guarded || self.has_function {
+            (!select.has_early_reader(&self.resolved.subqueries)).then_some(())?;
+        }
+        self.has_function = had_function || self.has_function && !is_by_distance;
         if let Some((operator, other)) = &shape.then {
             select.then = Some(self.operator(operator.clone(), other.as_deref())?);
         }
@@ -288,16 +314,22 @@ impl Resolver {
     /// Adds the relations and the filter of `shape` to `select`.
     fn add_from(&mut self, shape: &Shape, select: &mut Select) -> Option<()> {
         for relation in &shape.from {
-            let mut family = None;
+            let (mut family, n_before) = (None, select.relations.len());
+            if let ShapeSource::Query(query) = &relation.source {
+                self.has_function |= query.is_function;
+                relation.hiding.is_empty().then_some(())?;
+            }
             let (registers, rows) = match &relation.source {
                 ShapeSource::Query(query) if relation.outer_on.is_none() && can_merge(query) => {
-                    let n_before = select.relations.len();
                     let items = self.nested(|this| {
                         this.add_from(query, select)?;
                         query.items.iter().map(|item| this.typed(item)).collect()
                     })?;
                     if query.is_materialized {
                         select.materialized.extend(n_before..select.relations.len());
+                    }
+                    if query.is_barrier {
+                        select.close_barrier(n_before);
                     }
                     self.columns.insert(relation.instance, Columns::Items(items));
                     continue;
@@ -325,26 +357,54 @@ impl Resolver {
                 }
             };
             self.columns.insert(relation.instance, Columns::Registers(registers.start));
-            let outer_on = match &relation.outer_on {
-                Some(terms) => Some(self.terms(terms)?),
-                None => None,
+            let hiding = relation.hiding.iter().enumerate();
+            let hiding = hiding.flat_map(|(at, terms)| terms.iter().map(move |it| (it, at == 0)));
+            let Some(conditions) = &relation.outer_on else {
+                select.relations.push(Relation { family, ..Relation::new(registers, rows) });
+                for (term, is_innermost) in hiding {
+                    self.add_filter(term, is_innermost, select)?;
+                    select.close_barrier(n_before);
+                }
+                continue;
             };
-            select.relations.push(Relation { registers, rows, outer_on, family });
+            let (mut on, mut late_on) = (Vec::new(), Vec::new());
+            for (term, is_innermost) in hiding.chain(conditions.iter().map(|it| (it, false))) {
+                let term = self.typed(term)?;
+                self.add_terms(&term, is_innermost, (&mut on, &mut late_on))?;
+            }
+            select.relations.push(Relation {
+                registers,
+                rows,
+                outer_on: Some(on),
+                late_on,
+                family,
+            });
         }
-        shape.filter.iter().try_for_each(|it| self.add_filter(it, select))?;
+        shape.filter.iter().try_for_each(|it| self.add_filter(it, false, select))?;
         (select.relations.len() <= RELATIONS_MAX).then_some(())
     }
 
-    fn add_filter(&mut self, condition: &TypedExpr, select: &mut Select) -> Option<()> {
+    /// `is_innermost` is true for a condition that may see all rows of its table.
+    fn add_filter(
+        &mut self,
+        condition: &TypedExpr,
+        is_innermost: bool,
+        select: &mut Select,
+    ) -> Option<()> {
         match &condition.kind {
-            Kind::And(terms) => terms.iter().try_for_each(|it| self.add_filter(it, select)),
+            Kind::And(terms) => {
+                terms.iter().try_for_each(|it| self.add_filter(it, is_innermost, select))
+            }
             Kind::Subquery(it)
                 if let SubqueryKind::Quantified { left, .. } = &it.kind
                     && left.len() > 1 =>
             {
                 self.add_semi_join(it, select)
             }
-            _ => self.terms(std::slice::from_ref(condition)).map(|it| select.filter.extend(it)),
+            _ => {
+                let term = self.typed(condition)?;
+                self.add_terms(&term, is_innermost, (&mut select.filter, &mut select.guards.late))
+            }
         }
     }
 
@@ -366,11 +426,10 @@ impl Resolver {
             let args =
                 vec![self.typed(left)?, TypedExpr::new(register(joined.start + at), right.ty)];
             let equality = TypedExpr::boolean(Kind::Call { call: call.clone(), args });
-            select.filter.push(self.record(&equality)?);
+            self.add_terms(&equality, false, (&mut select.filter, &mut select.guards.late))?;
         }
         let relation = |registers, select| {
-            let rows = Rows::Query(self.resolved.subqueries.nest(select));
-            Relation { registers, rows, outer_on: None, family: None }
+            Relation::new(registers, Rows::Query(self.resolved.subqueries.nest(select)))
         };
         let relations = vec![relation(found, inner)];
         let distinct = Select { relations, outputs, is_distinct: true, ..Select::default() };
@@ -378,19 +437,18 @@ impl Resolver {
         Some(())
     }
 
-    /// Returns the conjuncts of conditions.
-    fn terms(&mut self, conditions: &[TypedExpr]) -> Option<Vec<ScalarExpr>> {
-        fn add(term: ScalarExpr, terms: &mut Vec<ScalarExpr>) {
-            match term {
-                ScalarExpr::And(parts) => parts.into_iter().for_each(|part| add(part, terms)),
-                term => terms.push(term),
-            }
-        }
-        let mut terms = Vec::new();
-        for condition in conditions {
-            add(self.scalar(condition)?, &mut terms);
-        }
-        Some(terms)
+    /// Adds the conjuncts of a resolved condition to the ordinary or the late terms.
+    fn add_terms(
+        &mut self,
+        condition: &TypedExpr,
+        is_innermost: bool,
+        (terms, late): (&mut Vec<ScalarExpr>, &mut Vec<ScalarExpr>),
+    ) -> Option<()> {
+        let scalar = self.record(condition)?;
+        let Resolved { is_guarded, subqueries, .. } = &self.resolved;
+        let is_late = *is_guarded && !is_innermost && may_leak(condition, &scalar, subqueries);
+        add_conjuncts(scalar, if is_late { late } else { terms });
+        Some(())
     }
 
     /// Resolves an expression by which rows are sorted or grouped.
@@ -573,6 +631,13 @@ impl Resolver {
     }
 }
 
+fn add_conjuncts(condition: ScalarExpr, terms: &mut Vec<ScalarExpr>) {
+    match condition {
+        ScalarExpr::And(parts) => parts.into_iter().for_each(|part| add_conjuncts(part, terms)),
+        term => terms.push(term),
+    }
+}
+
 fn has_vector(expr: &TypedExpr) -> bool {
     use SqlType::{Bit, Halfvec, Sparsevec, Vector};
     expr.any(&mut |node| matches!(node.ty.ty, Bit | Halfvec | Sparsevec | Vector))
@@ -596,7 +661,7 @@ fn can_merge(query: &Shape) -> bool {
 }
 
 /// Puts the item of a subquery in place of its plan column.
-fn with_item(mut expr: TypedExpr, item: &TypedExpr) -> TypedExpr {
+pub(super) fn with_item(mut expr: TypedExpr, item: &TypedExpr) -> TypedExpr {
     if matches!(expr.kind, Kind::Plan(_)) {
         return item.clone();
     }

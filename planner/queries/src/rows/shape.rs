@@ -38,12 +38,19 @@ pub struct Shape {
     pub(crate) order_by: Vec<SortKey>,
     pub(crate) limit: Option<TypedExpr>,
     pub(crate) offset: Option<TypedExpr>,
+    pub(crate) with_ties: bool,
     /// True for UPDATE and DELETE: the row key and version of the first relation precede the items.
     pub(crate) is_target: bool,
     /// True if the row key and version of each relation follow the items.
     pub(crate) has_identities: bool,
     /// True if an outer query must not search the vector indexes of its tables.
     pub(crate) is_materialized: bool,
+    /// True for the query of a security-barrier view.
+    pub(crate) is_barrier: bool,
+    /// True for a statement that needs its barriers. See `guards`.
+    pub(crate) is_guarded: bool,
+    /// True for the rows of a function. Only a search may read them.
+    pub(crate) is_function: bool,
     /// An operator over the finished rows, with its other side. See `operators`.
     pub(crate) then: Option<(Operator, Option<Arc<Shape>>)>,
     /// In a subplan, the parameter for each column of an outer query, by instance and position.
@@ -57,7 +64,15 @@ pub(crate) struct ShapeRelation {
     pub source: ShapeSource,
     /// The condition of the left join that makes the relation nullable.
     pub outer_on: Option<Vec<TypedExpr>>,
+    /// The terms that hide rows of a table, for each barrier. The innermost barrier is the first.
+    pub hiding: Vec<Vec<TypedExpr>>,
     pub lock: Option<(LockStrength, LockWait)>,
+}
+
+impl ShapeRelation {
+    pub(super) fn new(instance: usize, source: ShapeSource) -> ShapeRelation {
+        ShapeRelation { instance, source, outer_on: None, hiding: Vec::new(), lock: None }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -71,6 +86,7 @@ impl Shape {
     pub(super) fn n_columns(&self) -> usize {
         match &self.then {
             Some((Operator::Windows(windows), _)) => self.items.len() + windows.len(),
+            Some((Operator::Sets(sets), _)) => sets.n_columns(),
             _ => self.items.len(),
         }
     }
@@ -92,25 +108,32 @@ impl Shape {
 
     /// A quick test before `has_search`.
     pub(crate) fn may_search(&self) -> bool {
-        let mut n_left = DEPTH_MAX;
-        self.reads_vector_index(&mut n_left)
+        self.any_source(&mut { DEPTH_MAX }, &|source| match source {
+            ShapeSource::Table(it) => it.descriptor.indexes.iter().any(|it| it.vector().is_some()),
+            ShapeSource::Query(_) => false,
+        })
     }
 
-    /// WITH queries can make the tree exponentially large.
-    fn reads_vector_index(&self, n_left: &mut usize) -> bool {
+    /// True if the query reads the rows of a function.
+    pub(crate) fn has_function(&self) -> bool {
+        let is_function = |it: &ShapeSource| matches!(it, ShapeSource::Query(it) if it.is_function);
+        self.items.iter().any(TypedExpr::has_set)
+            || self.any_source(&mut { DEPTH_MAX }, &is_function)
+    }
+
+    /// Visits at most `n_left` queries, because WITH queries can make the tree exponentially large.
+    fn any_source(&self, n_left: &mut usize, test: &dyn Fn(&ShapeSource) -> bool) -> bool {
         *n_left = n_left.saturating_sub(1);
         *n_left > 0
-            && self.from.iter().any(|it| match &it.source {
-                ShapeSource::Table(it) => {
-                    it.descriptor.indexes.iter().any(|it| it.vector().is_some())
-                }
-                ShapeSource::Query(it) => it.reads_vector_index(n_left),
+            && self.from.iter().any(|ShapeRelation { source, .. }| {
+                test(source)
+                    || matches!(source, ShapeSource::Query(it) if it.any_source(n_left, test))
             })
     }
 
     /// Returns the shape, unless an expression is nested too deeply or reads a system column.
     pub(crate) fn checked(self) -> Option<Shape> {
-        let outer = self.from.iter().flat_map(|it| it.outer_on.iter().flatten());
+        let outer = self.from.iter().flat_map(|it| it.outer_on.iter().chain(&it.hiding).flatten());
         let lists = [&self.filter, &self.having, &self.items].into_iter().chain(&self.groups);
         let keys = self.order_by.iter().map(|key| &key.expr);
         let counts = self.limit.iter().chain(&self.offset);
@@ -166,8 +189,8 @@ impl Binder<'_> {
             }
         }
         for relation in &mut shape.from {
-            let hiding = self.security.conditions.get(&relation.instance).into_iter().flatten();
-            relation.outer_on.as_mut().unwrap_or(&mut shape.filter).extend(hiding.cloned());
+            relation.hiding =
+                self.security.conditions.get(&relation.instance).cloned().unwrap_or_default();
         }
         shape.is_target = target.is_some();
         Some(shape)
@@ -179,7 +202,7 @@ impl Binder<'_> {
             Some(table) => ShapeSource::Table(table.clone()),
             None => ShapeSource::Query(self.shapes.get(&instance)?.clone()),
         };
-        Some(ShapeRelation { instance, source, outer_on: None, lock: None })
+        Some(ShapeRelation::new(instance, source))
     }
 
     /// Adds the locks of a query, and gives its untyped items their types.
@@ -213,7 +236,9 @@ impl Binder<'_> {
 /// Returns the number of joins with a condition, or `None` if a shape cannot express the item.
 fn count_conditions(item: &TableWithJoins) -> Option<usize> {
     let inside = |factor: &TableFactor| match factor {
-        TableFactor::Table { args: None, sample: None, .. }
+        TableFactor::Table { sample: None, .. }
+        | TableFactor::Function { .. }
+        | TableFactor::UNNEST { .. }
         | TableFactor::Derived { sample: None, .. } => Some(0),
         TableFactor::NestedJoin { table_with_joins, alias: None } => {
             count_conditions(table_with_joins)

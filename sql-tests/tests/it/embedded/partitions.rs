@@ -103,6 +103,40 @@ fn row_triggers_on_a_thousand_partitions_send_one_request_of_each_kind_per_shard
 }
 
 #[test]
+fn search_joined_to_many_partitions_sends_as_many_requests_as_with_one_table() -> Result<()> {
+    let database = Database::start(N_SHARDS as u32)?;
+    let (mut client, faults) = (database.connect()?, &database.faults);
+    let columns = "(tenant int, day int, id int, PRIMARY KEY (tenant, day))";
+    client.simple(&format!(
+        "CREATE TABLE points (id int PRIMARY KEY, e vector(1)) WITH (shard_by = 'hash(id)');
+         INSERT INTO points SELECT n, ARRAY[n] FROM generate_series(0, 1999) n;
+         CREATE INDEX ON points USING hnsw (e vector_l2_ops);
+         CREATE TABLE plain {columns} WITH (shard_by = 'hash(tenant)');
+         CREATE TABLE t {columns} PARTITION BY LIST (day) WITH (shard_by = 'hash(tenant)');
+         CREATE INDEX ON plain (id); CREATE INDEX ON t (id);
+         DO $$ BEGIN FOR day IN 0..{N_PARTITIONS} - 1 LOOP
+             EXECUTE format('CREATE TABLE t%s PARTITION OF t FOR VALUES IN (%s)', day, day);
+         END LOOP; END $$;
+         INSERT INTO plain SELECT n / 1000, n % 1000, n FROM generate_series(0, 1999) n;
+         INSERT INTO t TABLE plain"
+    ))?;
+    let mut counts = Vec::new();
+    for table in ["plain", "t"] {
+        let sql = format!(
+            "SELECT day FROM points JOIN {table} USING (id) ORDER BY e <-> '[999.6]' LIMIT 3"
+        );
+        // The first run learns that it needs snapshots.
+        client.simple(&sql)?;
+        let (before, _) = (faults.searches(), faults.asked());
+        assert_eq!(crate::locks::value(&mut client, &sql)?, "0 999 1");
+        counts.push((faults.searches() - before, faults.asked().values().sum::<u64>()));
+    }
+    assert_eq!(counts[0], counts[1]);
+    assert_eq!(counts[1].0, N_SHARDS);
+    Ok(())
+}
+
+#[test]
 fn key_to_the_same_table_with_many_partitions_sends_one_write_per_shard() -> Result<()> {
     let database = Database::start(N_SHARDS as u32)?;
     let (mut client, faults) = (database.connect()?, &database.faults);
@@ -135,7 +169,8 @@ fn checks_across_shards_of_many_partitions_send_as_many_requests_as_those_of_one
 -> Result<()> {
     let database = Database::start(N_SHARDS as u32)?;
     let (mut client, faults) = (database.connect()?, &database.faults);
-    let columns = "(tenant int, day int, n int REFERENCES @_parent ON DELETE CASCADE,
+    let columns =
+        "(tenant int, day int, n int REFERENCES @_parent ON DELETE CASCADE ON UPDATE RESTRICT,
         PRIMARY KEY (tenant, day), UNIQUE (day, n))";
     for (table, partitions) in [("plain", ""), ("t", "PARTITION BY LIST (day)")] {
         client.simple(
@@ -163,7 +198,9 @@ fn checks_across_shards_of_many_partitions_send_as_many_requests_as_those_of_one
         ("UPDATE @ SET n = n + 10".to_owned(), "UPDATE 500"),
         ("UPDATE @ SET n = n + 28".to_owned(), "23503"),
         ("SELECT FROM @_parent FOR UPDATE".to_owned(), "SELECT 40"),
-        ("DELETE FROM @_parent WHERE id >= 20".to_owned(), "DELETE 20"),
+        ("UPDATE @_parent SET id = id + 40 WHERE id < 5".to_owned(), "UPDATE 5"),
+        ("UPDATE @_parent SET id = id + 50 WHERE id = 12".to_owned(), "23503"),
+        ("DELETE FROM @_parent WHERE id >= 20".to_owned(), "DELETE 25"),
     ] {
         let mut counts = Vec::new();
         for table in ["plain", "t"] {

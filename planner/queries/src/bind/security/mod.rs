@@ -70,8 +70,8 @@ pub(crate) struct Security {
     pub locked: Vec<LockedName>,
     /// The tables whose policies are being bound.
     expanding: Vec<Oid>,
-    /// The conditions that hide rows, by relation instance.
-    pub conditions: HashMap<usize, Vec<TypedExpr>>,
+    /// `ShapeRelation::hiding` by relation instance.
+    pub conditions: HashMap<usize, Vec<Vec<TypedExpr>>>,
     pub has_barriers: bool,
     /// The uses of a write's target: the views, outermost first, then the table.
     target: Vec<usize>,

@@ -247,7 +247,7 @@ impl Binder<'_> {
                 .conditions
                 .entry(instance)
                 .or_default()
-                .extend(conjuncts(condition.clone()));
+                .push(conjuncts(condition.clone()));
         }
         let mut plan = self.filter(plan, condition)?;
         // Subqueries add columns.

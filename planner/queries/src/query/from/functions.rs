@@ -1,5 +1,8 @@
 //! Functions in FROM.
 
+use std::sync::Arc;
+
+use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::marks;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
@@ -231,7 +234,7 @@ impl Binder<'_> {
                 ));
             }
             let call = self.call_routine(chosen, Clause::FromFunction)?;
-            if call.ty == cortex_shard_api::SqlType::Record.into() {
+            if call.ty == SqlType::Record.into() {
                 return Err(PlanError::new(
                     PlanErrorKind::Syntax,
                     "a column definition list is required for functions returning \"record\"",
@@ -304,6 +307,10 @@ impl Binder<'_> {
             true => self.result_fields(&columns[0], function.alias)?,
             false => None,
         };
+        let types = Vec::from_iter(columns.iter().map(|it| it.ty));
+        let has_fields = |it: &TypeMod| it.ty == SqlType::Record;
+        let shape = (records.is_none() && (single || !types.iter().any(has_fields)))
+            .then(|| self.shape_of_calls((&calls, function.ordinality), &types, fields.as_deref()));
         let mut row_types = Vec::new();
         if let Some(records) = &records {
             plan = self.json_members(plan, &mut columns, records)?;
@@ -329,12 +336,9 @@ impl Binder<'_> {
             )
             .at(function.position));
         }
-        let mut right = self.derived_item(
-            Relational::new(plan.clone(), columns),
-            &shown,
-            function.alias,
-            None,
-        )?;
+        let shape = shape.flatten().map(Arc::new);
+        let rows = Relational { shape, ..Relational::new(plan.clone(), columns) };
+        let mut right = self.derived_item(rows, &shown, function.alias, None)?;
         for relation in &mut right.scope.relations {
             relation.scalar = relation.columns.len() == 1 && records.is_none() && fields.is_none();
         }
@@ -357,7 +361,7 @@ impl Binder<'_> {
         columns: &mut Vec<PlanColumn>,
         calls: &[TypedExpr],
         function: &TableFunction<'_>,
-        row_types: &mut Vec<(cortex_shard_api::TypeMod, usize)>,
+        row_types: &mut Vec<(TypeMod, usize)>,
     ) -> Result<LogicalPlan, PlanError> {
         let listed = match &function.rows_from[..] {
             [] => std::slice::from_ref(function),
@@ -419,11 +423,12 @@ impl Binder<'_> {
         let Some(mut rows) = self.inline_set(&chosen)? else { return Ok(None) };
         let shown =
             function.alias.map_or_else(|| function.name.clone(), |alias| fold_ident(&alias.name));
-        let is_scalar = !matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.ty == cortex_shard_api::SqlType::Record)
+        let is_scalar = !matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.ty == SqlType::Record)
             && rows.columns.len() == 1;
         if is_scalar && chosen.routine.outputs().all(|it| it.name.is_none()) {
             rows.columns[0].name.clone_from(&shown);
         }
+        rows.shape.iter_mut().for_each(|it| Arc::make_mut(it).is_function = true);
         let rows = super::plan_alias(self, rows, &shown)?;
         let mut item = self.derived_item(rows, &shown, function.alias, None)?;
         item.scope.relations.iter_mut().for_each(|relation| relation.scalar = is_scalar);

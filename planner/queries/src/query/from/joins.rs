@@ -182,6 +182,7 @@ impl Binder<'_> {
                 let joined = self.unnest_calls(Some(left), calls, &function, false)?;
                 let JoinConstraint::On(condition) = constraint else { return Ok(joined) };
                 let predicate = self.bind_predicate(condition, &joined.scope, Clause::JoinOn)?;
+                self.note_function_join(&joined.scope, join_type, vec![predicate.clone()]);
                 let plan = self.filter(joined.plan, predicate)?;
                 Ok(FromItem { plan, ..joined })
             }
@@ -195,9 +196,18 @@ impl Binder<'_> {
                         .join_lateral_subquery(left, visible, factor, kind, before, identity);
                 }
                 joined.scope.set_nullable(n_left, None);
+                self.note_function_join(&joined.scope, join_type, Vec::new());
                 Ok(joined)
             }
             _ => Err(lateral_unsupported()),
+        }
+    }
+
+    /// Records the join with a lateral function, which is the last relation of the scope.
+    fn note_function_join(&mut self, scope: &Scope, kind: JoinType, on: Vec<TypedExpr>) {
+        if self.records_shapes {
+            let right = Vec::from_iter(scope.relations.last().and_then(|it| it.instance()));
+            self.lateral_joins.push(Joined { kind, left: Vec::new(), right, on });
         }
     }
 

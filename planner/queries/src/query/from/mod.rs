@@ -549,6 +549,7 @@ impl Binder<'_> {
             relational.plan = self.barrier(computed_once(relational.plan));
             relational.rows =
                 relational.rows.map(|rows| TableRows::clone(&rows).behind_barrier().into());
+            relational.shape.iter_mut().for_each(|it| Arc::make_mut(it).is_barrier = true);
         }
         for (column, (name, _)) in relational.columns.iter_mut().zip(&view.columns) {
             column.name.clone_from(name);

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use cortex_functions::scalar::{children_mut, columns_of};
+use cortex_functions::scalar::columns_of;
 use cortex_row_executor::plan::{MemberRead, Members};
 use cortex_shard_api::{Datum, ScalarExpr, SqlType, TypeMod};
 
-use super::{Join, Planner, can_travel};
+use super::{Join, Planner};
 use crate::{
-    catalog::family::Member,
+    catalog::{family::Member, lineage::map_columns},
     rows::{
-        Estimate, Source, Step, TableAccess,
+        TableAccess,
         access::Table,
         conditions::Finder,
-        nearest::over_row,
         resolve::{Relation, Rows},
     },
 };
@@ -30,14 +29,9 @@ impl Planner {
             !self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it))
         };
         let terms = Vec::from_iter(all.into_iter().filter(is_ready));
-        let (mut filter, mut parameters) = (Vec::new(), Vec::new());
-        for term in terms.iter().filter(|it| can_travel(it)) {
-            let (mut term, n_before) = ((*term).clone(), parameters.len());
-            match over_row(&mut term, (&relation.registers, &self.subqueries), &mut parameters) {
-                Some(()) => filter.push(term),
-                None => parameters.truncate(n_before),
-            }
-        }
+        let mut parameters = Vec::new();
+        let sent = terms.iter().filter_map(|it| self.sent_term(it, relation, &mut parameters));
+        let filter = sent.collect();
         let stored =
             family.members.iter().enumerate().filter(|it| it.0 == 0 || it.1.router.is_none());
         let reads = stored.map(|(at, member)| Some((at, self.member(member, relation, &terms)?)));
@@ -46,7 +40,6 @@ impl Planner {
         Some(Members {
             filter: Some(ScalarExpr::And(filter)),
             parameters: self.exprs(&parameters),
-            has_own_rows: !family.root().is_partitioned(),
             reads: reads?,
         })
     }
@@ -77,7 +70,12 @@ impl Planner {
         let read = self.read.range(relation.registers.clone());
         let read: BTreeSet<usize> =
             read.flat_map(|it| columns_of(&row[it.0 - relation.registers.start])).collect();
-        let own_terms = Vec::from_iter(terms.iter().map(|term| in_member(term, relation, &row)));
+        let mut own_terms = Vec::from_iter(terms.iter().copied().cloned());
+        let own = |at: usize, column: &ScalarExpr| match relation.registers.contains(&at) {
+            true => row[at - relation.registers.start].clone(),
+            false => column.clone(),
+        };
+        own_terms.iter_mut().for_each(|term| map_columns(term, &own));
         let is_target = |expr: &ScalarExpr| {
             let columns = columns_of(expr);
             !columns.is_empty() && columns.iter().all(|it| registers.contains(it))
@@ -96,7 +94,7 @@ impl Planner {
         }
         .candidates();
         let candidate = candidates.into_iter().min_by(|a, b| a.rows.total_cmp(&b.rows))?;
-        let source = Source::Table(TableAccess {
+        let access = TableAccess {
             table: table.clone(),
             shards: table.written_shards(),
             columns: read.range(first..key).map(|it| it - first).collect(),
@@ -106,23 +104,7 @@ impl Planner {
             paths: candidate.into_paths(table, (first, &read), &mut |it| self.expr(it)),
             search: None,
             members: None,
-        });
-        let (on, filter, estimate) = (Vec::new(), Vec::new(), Estimate::default());
-        let step = Step { registers, source, on, is_outer: false, filter, estimate };
-        Some(MemberRead { step, row })
+        };
+        Some(MemberRead { access, first_register: first, row })
     }
-}
-
-/// Replaces the registers of a relation in an expression by their values in `row`.
-fn in_member(expr: &ScalarExpr, relation: &Relation, row: &[ScalarExpr]) -> ScalarExpr {
-    if let ScalarExpr::Column { position, .. } = expr
-        && relation.registers.contains(position)
-    {
-        return row[position - relation.registers.start].clone();
-    }
-    let mut expr = expr.clone();
-    for child in children_mut(&mut expr) {
-        *child = in_member(child, relation, row);
-    }
-    expr
 }

@@ -6,8 +6,9 @@ use cortex_shard_api::{ScalarExpr, key::storage_prefix};
 use super::{Join, Planner, can_travel};
 use crate::rows::{
     Estimate, Extent, Source, Step, TableAccess,
+    guards::after,
     nearest::{Nearest, over_row},
-    resolve::Rows,
+    resolve::{Relation, Rows, Select},
 };
 
 impl Planner {
@@ -29,23 +30,7 @@ impl Planner {
             return None;
         };
         join.open.retain(|it| *it != nearest.relation);
-        let (mut filter, mut parameters, mut may_reject) = (Vec::new(), Vec::new(), false);
-        for (_, term) in join
-            .terms
-            .iter()
-            .filter(|it| nearest.radius.as_ref().is_none_or(|radius| radius.0 != it.0))
-        {
-            let (mut term, n_before) = ((*term).clone(), parameters.len());
-            let is_sent = !self.subqueries.inputs(&term).into_iter().any(|it| join.is_open(it))
-                && can_travel(&term)
-                && over_row(&mut term, (&registers, &self.subqueries), &mut parameters).is_some();
-            if is_sent {
-                filter.push(term);
-            } else {
-                parameters.truncate(n_before);
-                may_reject = true;
-            }
-        }
+        let (mut filter, parameters, may_reject) = self.search_filter(join, nearest);
         let key = registers.end - 2;
         // The last column of a family is `tableoid`, which its rows do not contain.
         let stored = registers.start..key - usize::from(relation.family.is_some());
@@ -81,13 +66,59 @@ impl Planner {
         steps.push(Step { registers, source, on, is_outer: false, filter: Vec::new(), estimate });
         Some(steps)
     }
+
+    /// Returns `Search::filter` as terms, `Search::parameters` and `Search::may_reject`.
+    fn search_filter(
+        &self,
+        join: &Join<'_>,
+        nearest: &Nearest,
+    ) -> (Vec<ScalarExpr>, Vec<ScalarExpr>, bool) {
+        let Select { relations, filter: all, guards, .. } = join.select;
+        let (mut filter, mut late, mut parameters) = (Vec::new(), Vec::new(), Vec::new());
+        // True while the shards know all conditions that may hide a row of the table.
+        let (mut knows_hidden, mut may_reject) = (!guards.has_join, false);
+        for (number, term) in join.terms.iter().chain(&join.late) {
+            let is_radius = nearest.radius.as_ref().is_some_and(|it| it.0 == *number);
+            let is_ready = !self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it));
+            let is_late = *number >= all.len();
+            let is_sent = is_ready && !is_radius && (knows_hidden || !is_late);
+            let relation = &relations[nearest.relation];
+            match is_sent.then(|| self.sent_term(term, relation, &mut parameters)).flatten() {
+                Some(term) if is_late => late.push(term),
+                Some(term) => filter.push(term),
+                None => {
+                    may_reject |= !is_radius;
+                    knows_hidden &= !is_ready || *number >= all.len() + guards.n_hiding;
+                }
+            }
+        }
+        filter.extend(after(&filter, late));
+        (filter, parameters, may_reject)
+    }
+
+    /// Returns a term over the row of a table and `parameters`, if a shard can evaluate it.
+    pub(super) fn sent_term(
+        &self,
+        term: &ScalarExpr,
+        relation: &Relation,
+        parameters: &mut Vec<ScalarExpr>,
+    ) -> Option<ScalarExpr> {
+        let (mut term, n_before) = (can_travel(term).then(|| term.clone())?, parameters.len());
+        let sent = over_row(&mut term, (&relation.registers, &self.subqueries), parameters);
+        if sent.is_none() {
+            parameters.truncate(n_before);
+        }
+        sent.map(|()| term)
+    }
 }
 
 /// True if selective conditions on other tables lead to the rows of the searched one. Sorting these
 /// rows is then probably faster than reading the index until enough of them turn up.
 pub(super) fn is_reached_by_lookups(steps: &[Step], first_register: usize) -> bool {
-    let is_narrow =
-        |step: &Step| matches!(&step.source, Source::Table(it) if it.extent == Extent::Narrow);
+    let is_narrow = |step: &Step| match &step.source {
+        Source::Table(access) => access.extent == Extent::Narrow,
+        Source::Query { block, .. } => block.steps.is_empty(),
+    };
     steps
         .iter()
         .take_while(|it| is_narrow(it))
