@@ -23,7 +23,7 @@ use cortex_errors::PgError;
 use cortex_functions::{row_checks::index_violation, session::EvalContext};
 use cortex_shard_api::{
     Oid, ShardId, TableDescriptor,
-    client::Arbiter,
+    client::{Arbiter, RequestContext, TableLock},
     cross_shard::{Claim, Reference, RemoteChecks, Removal, referenced_key},
     descriptor::ForeignKeyDescriptor,
     row::apart::{self, SkippedColumns},
@@ -152,8 +152,7 @@ impl Scope<'_> {
             let (table, catalog) = (pending.table(table)?, self.gateway.catalog());
             let directory = self.gateway.directories.get(&catalog, table, index)?;
             if directory.is_unpublished {
-                let transaction = self.ensure_transaction();
-                table.shards().into_iter().for_each(|shard| transaction.touch(shard));
+                self.begin_on_shards(table).await?;
             }
             claims.push((directory, own));
         }
@@ -167,6 +166,23 @@ impl Scope<'_> {
         let removals = std::mem::take(&mut pending.removals);
         if !removals.is_empty() {
             self.refuse_children(&pending.with_keys(removals)?).await?;
+        }
+        Ok(())
+    }
+
+    /// Begins the transaction on all shards of a table. A shard rejects the commit of a transaction
+    /// that has sent it no request.
+    async fn begin_on_shards(&mut self, table: &TableDescriptor) -> Result<(), PgError> {
+        for shard in table.shards() {
+            let base = self.request_base();
+            let transaction = self.ensure_transaction();
+            if !transaction.touched().contains(&shard) {
+                transaction.touch(shard);
+                let (txn, mark) = (Some(transaction.id), transaction.mark);
+                let (client, context) =
+                    (self.gateway.shards.get(shard)?, RequestContext { txn, mark, ..base });
+                client.lock_table(&context, table.oid, TableLock::Shared).await?;
+            }
         }
         Ok(())
     }
