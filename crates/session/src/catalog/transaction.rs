@@ -500,6 +500,7 @@ impl CatalogTransaction {
         self.publishing = Some(self.store.lock_ddl(None).await?);
         self.put_on(self.store.current())?;
         check()?;
+        work::check_narrowed_sequences(&self.store, &self.base, &self.current).await?;
         // Under the DDL lock, no other transaction can remove the same records.
         if !self.base.dropped.is_same(&self.current.dropped) {
             Arc::make_mut(&mut self.current).trim_dropped();

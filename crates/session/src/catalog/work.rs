@@ -22,8 +22,8 @@ use cortex_planner::{
 use cortex_shard_api::{
     Datum, ScalarExpr, ShardError, ShardId, SqlType, StorageId, TableDescriptor, TypeMod,
     client::{
-        Access, OnConflict, Row, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, StoredRow, TableLock,
-        WriteOp, WriteRequest,
+        Access, OnConflict, Row, SCAN_ROWS_MAX, ScanRowsRequest, ScanSpec, SequenceSpec, StoredRow,
+        TableLock, WriteOp, WriteRequest,
     },
     key, row,
 };
@@ -132,14 +132,37 @@ pub async fn run(
                 Some(row) => Err(violation_error(violation, &row)),
             }
         }
-        Work::CheckSequence { shard, spec } => {
-            let state = store.led_shard(*shard).await?.sequence_get(spec).await?;
-            Ok(check_counter(spec, state.map_or(spec.start, |state| state.last_value))?)
-        }
+        Work::CheckSequence { shard, spec } => check_sequence(store, *shard, spec).await,
         Work::SetSequence { shard, spec, state } => {
             Ok(store.led_shard(*shard).await?.sequence_set(spec, *state).await?)
         }
     }
+}
+
+async fn check_sequence(
+    store: &CatalogStore,
+    home: ShardId,
+    spec: &SequenceSpec,
+) -> Result<(), PgError> {
+    let state = store.led_shard(home).await?.sequence_get(spec).await?;
+    Ok(check_counter(spec, state.map_or(spec.start, |state| state.last_value))?)
+}
+
+/// Repeats `Work::CheckSequence` at the commit, because other sessions have taken values meanwhile.
+pub(super) async fn check_narrowed_sequences(
+    store: &CatalogStore,
+    base: &Catalog,
+    next: &Catalog,
+) -> Result<(), PgError> {
+    let narrowed = base.sequences.changes(&next.sequences).filter_map(|(_, old, new)| {
+        let (old, new) = (&old?.spec, new?);
+        let is_narrower = new.spec.min > old.min || new.spec.max < old.max;
+        (is_narrower && new.spec.storage == old.storage).then(|| new.clone())
+    });
+    for sequence in Vec::from_iter(narrowed) {
+        check_sequence(store, sequence.home, &sequence.spec).await?;
+    }
+    Ok(())
 }
 
 /// Fills the directory of a new global index, or of all those of a new storage.

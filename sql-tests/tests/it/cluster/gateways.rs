@@ -41,6 +41,11 @@ fn a_change_in_one_gateway_is_there_in_the_other() -> Result<()> {
     let first = two.simple("SELECT nextval('s')")?.text();
     let second = one.simple("SELECT nextval('s')")?.text();
     ensure!(first != second, "both gateways gave out {first:?}");
+    // The outcome must be that of `nextval` before ALTER SEQUENCE.
+    one.simple("BEGIN; ALTER SEQUENCE s MAXVALUE 10")?;
+    two.simple("SELECT nextval('s') FROM generate_series(1, 15)")?;
+    ensure!(one.simple("COMMIT").err().is_some_and(|error| error.code() == Some("22023")));
+    ensure!(crate::locks::value(&mut two, "SELECT nextval('s')")? == "18");
     ensure!(two.simple("SELECT one FROM v")?.rows.len() == 1);
     two.simple("CREATE TABLE other.t (a int)")?;
     ensure!(one.simple("SELECT * FROM other.t")?.rows.is_empty());
