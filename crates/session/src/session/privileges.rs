@@ -74,7 +74,7 @@ pub(crate) fn require_copy(
 
 /// Returns a constraint violation in the form that the role may see.
 pub(crate) fn shown_error(error: PgError, catalog: &Catalog, role: Oid) -> PgError {
-    hide_values(crate::write::cascade::name_declaring_table(error, catalog), catalog, role)
+    hide_values(crate::write::cascade::name_declared_key(error, catalog), catalog, role)
 }
 
 /// Removes the values from the DETAIL of a constraint violation, unless the role may read all rows

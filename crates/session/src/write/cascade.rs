@@ -1,6 +1,9 @@
 //! Runs the actions of foreign keys in the gateway, so that they fire triggers and reach all shards.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::row_checks::still_referenced;
@@ -150,10 +153,9 @@ impl Cascade {
             match (&event.new, if event.new.is_some() { key.on_update } else { key.on_delete }) {
                 (_, ReferentialAction::NoAction) => return None,
                 (_, ReferentialAction::Restrict) => {
-                    let head = format!("SELECT 1 FROM {}", name_of(declaring));
-                    let mut statement = KeyStatement::new(&head, child, &key.columns, parameters);
-                    statement.sql += " LIMIT 1 FOR KEY SHARE";
-                    statement.owner = declaring.owner;
+                    let mut statement =
+                        KeyStatement::select([child, declaring], &key.columns, parameters);
+                    statement.sql += " FOR KEY SHARE";
                     let violation =
                         still_referenced(&parent.descriptor, &child.descriptor, key, old);
                     return action(statement, Some(Box::new(violation)));
@@ -243,8 +245,10 @@ pub(crate) async fn leaves_children(
     checked: &[Oid],
 ) -> Result<bool, PgError> {
     let (catalog, parent) = (session.catalog(), &event.table);
+    let mut declared = BTreeSet::new();
     for (child, key) in keys_to(&catalog, parent) {
         if checked.contains(&key.oid)
+            && declared.insert(declaration(&catalog, child, key).1)
             && let Some(values) = changed_key(parent, &key.parent_columns, &event.old, &event.new)
             && has_orphans(session, child, key, values).await?
         {
@@ -261,9 +265,12 @@ async fn has_orphans(
     key: &ForeignKeyDescriptor,
     values: Vec<(SqlType, Datum)>,
 ) -> Result<bool, PgError> {
-    let Some(parent) = session.catalog().tables.get(&key.parent).cloned() else { return Ok(false) };
-    Ok(!KeyStatement::select(&parent, &key.parent_columns, values.clone()).run(session).await?
-        && KeyStatement::select(child, &key.columns, values).run(session).await?)
+    let catalog = session.catalog();
+    let Some(parent) = catalog.tables.get(&key.parent) else { return Ok(false) };
+    let parents = KeyStatement::select([parent, parent], &key.parent_columns, values.clone());
+    let declaring = declaration(&catalog, child, key).0;
+    let children = KeyStatement::select([child, declaring], &key.columns, values);
+    Ok(!parents.run(session).await? && children.run(session).await?)
 }
 
 impl KeyStatement {
@@ -287,10 +294,11 @@ impl KeyStatement {
         KeyStatement { owner: table.owner, sql: format!("{head} WHERE {condition}"), types, values }
     }
 
-    fn select(table: &Table, columns: &[usize], key: Vec<(SqlType, Datum)>) -> Self {
+    /// Reads `whole`, which is `table` or has it as a partition.
+    fn select([table, whole]: [&Table; 2], columns: &[usize], key: Vec<(SqlType, Datum)>) -> Self {
         let all =
-            KeyStatement::new(&format!("SELECT 1 FROM {}", name_of(table)), table, columns, key);
-        KeyStatement { sql: all.sql + " LIMIT 1", ..all }
+            KeyStatement::new(&format!("SELECT 1 FROM {}", name_of(whole)), table, columns, key);
+        KeyStatement { owner: whole.owner, sql: all.sql + " LIMIT 1", ..all }
     }
 
     /// Runs the statement as the owner of its table. Returns true if it returns a row.
@@ -340,30 +348,41 @@ fn typed_values(table: &Table, columns: &[usize], row: &Row) -> Vec<(SqlType, Da
     columns.iter().map(|it| (table.descriptor.columns[*it].ty.ty, row[*it].clone())).collect()
 }
 
-/// Lets the error for a row that a partition still references name the table that has declared the
-/// key, as PostgreSQL does. A shard knows only the partition.
-pub(crate) fn name_declaring_table(mut error: PgError, catalog: &Catalog) -> PgError {
-    let (Some(name), Some(schema)) = (error.table.clone(), &error.schema) else { return error };
-    let end = format!(" on table \"{name}\"");
-    if error.code != SqlState::FOREIGN_KEY_VIOLATION || !error.message.ends_with(&end) {
+/// Lets a violation of a foreign key name the key and its tables as they were declared, as
+/// PostgreSQL does. A shard knows only their partitions.
+pub(crate) fn name_declared_key(mut error: PgError, catalog: &Catalog) -> PgError {
+    if error.code != SqlState::FOREIGN_KEY_VIOLATION {
         return error;
     }
-    let mut tables = catalog.tables.values();
-    let table = tables.find(|it| it.descriptor.name == name && it.descriptor.schema == *schema);
-    let declaring = table.and_then(|table| {
-        let mut keys = table.descriptor.foreign_keys.iter();
-        let key = keys.find(|it| Some(&it.name) == error.constraint.as_ref())?;
-        Some(&declaration(catalog, table, key).0.descriptor)
-    });
-    if let Some(declaring) = declaring {
-        let fields = &mut *error;
-        for text in fields.detail.iter_mut().chain([&mut fields.message]) {
-            if let Some(at) = text.rfind(&format!("\"{name}\"")) {
-                text.replace_range(at + 1..at + 1 + name.len(), &declaring.name);
-            }
+    let fields = &mut *error;
+    let is_named = |it: &&Arc<Table>| {
+        Some((&it.descriptor.schema, &it.descriptor.name))
+            == fields.schema.as_ref().zip(fields.table.as_ref())
+    };
+    let Some(table) = catalog.tables.values().find(is_named) else { return error };
+    let mut keys = table.own_foreign_keys();
+    let Some(key) = keys.find(|it| Some(&it.name) == fields.constraint.as_ref()) else {
+        return error;
+    };
+    let (declaring, declared) = declaration(catalog, table, key);
+    let declared = declaring.own_foreign_keys().find(|it| it.oid == declared).unwrap_or(key);
+    let (own, whole) = (&table.descriptor, &declaring.descriptor);
+    let names = |key: &str, table: &str| format!("constraint \"{key}\" on table \"{table}\"");
+    let (cause, named) = match fields.message.strip_suffix(&names(&key.name, &own.name)) {
+        Some(start) => {
+            fields.message = format!("{start}{}", names(&declared.name, &whole.name));
+            fields.constraint = Some(declared.name.clone());
+            (fields.schema, fields.table) = (Some(whole.schema.clone()), Some(whole.name.clone()));
+            ("is still referenced from table", Some(whole))
         }
-        (error.table, error.schema) =
-            (Some(declaring.name.clone()), Some(declaring.schema.clone()));
+        None => {
+            ("is not present in table", catalog.tables.get(&key.parent).map(|it| &it.descriptor))
+        }
+    };
+    if let (Some(detail), Some(named)) = (&mut fields.detail, named)
+        && let Some(at) = detail.rfind(cause)
+    {
+        detail.replace_range(at + cause.len().., &format!(" \"{}\".", named.name));
     }
     error
 }
