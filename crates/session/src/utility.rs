@@ -11,11 +11,7 @@ use cortex_session_api::{
 
 use super::{
     copy::run_copy,
-    ddl::{
-        analyze::run_analyze,
-        reindex::{move_indexes, renew_indexes},
-        vacuum::vacuum,
-    },
+    ddl::{analyze::run_analyze, reindex::renew_indexes, vacuum::vacuum},
     notifications::{run_listen, run_notify, run_unlisten},
     plans::prepared::{run_deallocate, run_prepare},
     read::cursor::run_close,
@@ -45,12 +41,11 @@ pub(crate) async fn run_utility(
         Ast::Reset { name } => run_reset(session, name.as_deref()),
         Ast::Discard(target) => run_discard(session, *target).await,
         Ast::Maintenance { command: word, tables, schema, concurrently } => {
-            run_maintenance(session, word, tables, schema.as_deref(), *concurrently).await
+            run_maintenance(session, word, tables, schema.as_deref(), (*concurrently, None)).await
         }
         Ast::ReindexInto { tablespace, tables, schema, concurrently } => {
-            let schema = schema.as_deref();
-            let done = run_maintenance(session, "REINDEX", tables, schema, *concurrently).await?;
-            Box::pin(move_indexes(session, (tables, schema), tablespace)).await.map(|()| done)
+            let options = (*concurrently, Some(&**tablespace));
+            run_maintenance(session, "REINDEX", tables, schema.as_deref(), options).await
         }
         Ast::Analyze(statement) => run_analyze(session, statement).await,
         Ast::Checkpoint => require_checkpoint(&session.catalog(), &session.settings)
@@ -124,7 +119,7 @@ async fn run_maintenance(
     word: &'static str,
     tables: &[Vec<String>],
     schema: Option<&str>,
-    concurrently: bool,
+    (concurrently, tablespace): (bool, Option<&str>),
 ) -> Result<Execution, PgError> {
     match (word, tables, schema) {
         ("VACUUM", ..) => session.refuse_in_block(word)?,
@@ -185,7 +180,7 @@ async fn run_maintenance(
     if word == "VACUUM" {
         vacuum(session, &vacuumed).await;
     }
-    if word == "REINDEX" && renew_indexes(session, tables, schema).await? == 0 {
+    if word == "REINDEX" && !renew_indexes(session, tables, schema, tablespace).await? {
         session.notices.notice(
             "REINDEX has nothing to do".to_owned(),
             "Shards maintain their indexes automatically.",

@@ -105,6 +105,9 @@ impl Ddl<'_> {
                 return self.finish_index(index, *filled, *epoch);
             }
             ConversionStep::AbandonIndex => return self.abandon_index(name),
+            ConversionStep::Renew { table, renewed, moved } => {
+                return self.renew_indexes(*table, renewed, moved);
+            }
             ConversionStep::Begin => None,
             ConversionStep::Finish { filled, epoch } => Some((filled, epoch)),
         };

@@ -13,7 +13,7 @@ use cortex_query_planner::{
     query::output::column_name,
 };
 use cortex_shard_api::{
-    ScalarExpr, SqlType,
+    Oid, ScalarExpr, SqlType,
     descriptor::{IndexColumn, IndexDescriptor, IndexExpression},
     version::is_spoken_by_all,
 };
@@ -30,6 +30,14 @@ use super::{
 
 /// The first protocol version whose processes preserve `Table::written_predicates`.
 const WRITTEN_PREDICATES_SINCE: u32 = 11;
+
+/// The meaning of the functions in an index that is bound again.
+#[derive(Clone, Copy)]
+pub(crate) enum Revisions {
+    /// For an index whose entries may be kept.
+    Stored,
+    Newest,
+}
 
 /// Records the INCLUDE columns of a new index. Its entries store them if all processes can.
 pub(crate) fn include(table: &mut Table, index: &mut IndexDescriptor, columns: Vec<usize>) {
@@ -312,14 +320,45 @@ impl Ddl<'_> {
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
     }
 
-    /// Rebinds an index's expressions after a column's type changed, as CREATE INDEX would now.
+    /// Implements `ConversionStep::Renew`. An index keeps its OID, and so its other properties.
+    pub(crate) fn renew_indexes(
+        &mut self,
+        table: Oid,
+        renewed: &[Oid],
+        moved: &[(Oid, String)],
+    ) -> Result<(), PlanError> {
+        let old = self.table_by_oid(table)?;
+        let mut table = Table::clone(&old);
+        let indexes = old.descriptor.indexes.iter().enumerate();
+        for (at, index) in indexes.filter(|it| renewed.contains(&it.1.oid) && !it.1.is_internal()) {
+            let mut index = index.clone();
+            self.rebind_index(&mut table, &mut index, Revisions::Newest)?;
+            index.storage = self.catalog.ids.storage()?;
+            index.omits_slot |= is_spoken_by_all(IndexDescriptor::OMITS_SLOT_SINCE);
+            let included = table.included_in(index.oid).to_vec();
+            include(&mut table, &mut index, included);
+            Arc::make_mut(&mut table.descriptor).indexes[at] = index;
+        }
+        for (index, name) in moved {
+            self.choose_tablespace(&mut table, *index, Some(name));
+        }
+        self.put_refreshed(&old, table);
+        Ok(())
+    }
+
+    /// Rebinds an index's expressions, as CREATE INDEX would now.
     pub(crate) fn rebind_ordered_index(
         &self,
         table: &Table,
         index: &mut IndexDescriptor,
         keys: &[Expr],
         written_predicate: Option<&Expr>,
+        revisions: Revisions,
     ) -> Result<(), PlanError> {
+        let like_before = |before: &ScalarExpr, bound: ScalarExpr| match revisions {
+            Revisions::Stored => bound.in_revisions_of(before),
+            Revisions::Newest => bound,
+        };
         let places = (0..index.columns.len()).filter(|it| index.columns[*it].column.is_none());
         for (at, (place, key)) in Vec::from_iter(places).into_iter().zip(keys).enumerate() {
             let (expr, before) = (self.index_expression(table, key)?, &index.expressions[at].expr);
@@ -429,11 +468,6 @@ fn not_immutable(part: &str) -> PlanError {
         PlanErrorKind::InvalidObjectDefinition,
         format!("functions in index {part} must be marked IMMUTABLE"),
     )
-}
-
-/// If the index entries are kept, its functions must keep their meaning.
-fn like_before(before: &ScalarExpr, bound: ScalarExpr) -> ScalarExpr {
-    bound.in_revisions_of(before)
 }
 
 /// Fails with 42804 if a pattern operator class does not accept the type.

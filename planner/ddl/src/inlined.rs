@@ -19,7 +19,7 @@ use cortex_query_planner::{
 use cortex_shard_api::{Oid, ScalarExpr, descriptor::IndexDescriptor};
 use sqlparser::ast::Expr;
 
-use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain};
+use super::{Ddl, DdlEnvironment, Work, domain::is_of_domain, index::Revisions};
 use crate::statement_binder::PrincipalBinder;
 
 /// Selects the stored expressions to bind again.
@@ -197,7 +197,7 @@ impl Ddl<'_> {
         old: &IndexDescriptor,
     ) -> Result<Table, PlanError> {
         let (mut table, mut new) = (table.clone(), old.clone());
-        self.rebind_index(&mut table, &mut new)?;
+        self.rebind_index(&mut table, &mut new, Revisions::Stored)?;
         let is_same =
             index_expressions(old).zip(index_expressions(&new)).all(|(a, b)| a.is_same(b));
         new.storage = if is_same { old.storage } else { self.catalog.ids.storage()? };

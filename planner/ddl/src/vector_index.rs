@@ -23,7 +23,7 @@ use cortex_shard_api::{
 use cortex_sql_parser::ddl::{CreateIndex, VectorIndexDefinition, unknown_parameter};
 use sqlparser::ast::Expr;
 
-use super::{Ddl, DdlNotice, Work, constraint::columns_of, table::ascending};
+use super::{Ddl, DdlNotice, Work, constraint::columns_of, index::Revisions, table::ascending};
 
 /// pgvector's defaults and bounds.
 const M: u16 = 16;
@@ -157,7 +157,7 @@ impl Ddl<'_> {
         let mut indexes = table.descriptor.indexes.clone();
         for index in &mut indexes {
             if names_column(table, index, position) {
-                self.rebind_index(table, index)?;
+                self.rebind_index(table, index, Revisions::Stored)?;
             }
         }
         Arc::make_mut(&mut table.descriptor).indexes = indexes;
@@ -169,6 +169,7 @@ impl Ddl<'_> {
         &self,
         table: &mut Table,
         index: &mut IndexDescriptor,
+        revisions: Revisions,
     ) -> Result<(), PlanError> {
         let keys = table.written_keys(index).into_iter().map(|it| self.reread(table, it));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
@@ -180,7 +181,7 @@ impl Ddl<'_> {
             index.method = IndexMethod::Vector(Arc::new(spec));
             index.storage = self.catalog.ids.storage()?;
         } else {
-            self.rebind_ordered_index(table, index, &keys, predicate.as_ref())?;
+            self.rebind_ordered_index(table, index, &keys, predicate.as_ref(), revisions)?;
         }
         if let Some(predicate) = &predicate {
             self.keep_written_predicate(table, index, predicate)?;

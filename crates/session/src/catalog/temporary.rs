@@ -33,6 +33,7 @@ use cortex_planner::{
     },
 };
 use cortex_shard_api::{Oid, ShardId, StorageId, advisory::AdvisoryLock};
+use cortex_sql_parser::ddl::ConversionStep;
 use parking_lot::Mutex;
 
 use super::{DdlContext, DdlOutcome, temporary_uses::used_object, transaction::notices_of, work};
@@ -646,6 +647,7 @@ fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
         DdlCommand::CreateIndex(index) => vec![&index.table],
         DdlCommand::CreateSequence { name, .. }
         | DdlCommand::AlterSequence { name, .. }
+        | DdlCommand::ConvertIndexes { name, step: ConversionStep::Renew { .. } }
         | DdlCommand::Refresh { name, .. } => vec![name],
         DdlCommand::AlterTable(alter) if is_relation(alter.kind) => vec![&alter.name],
         DdlCommand::Drop(drop) if is_relation(drop.kind) => drop.names.iter().collect(),

@@ -130,6 +130,14 @@ pub enum ConversionStep {
     FinishIndex { index: Box<CreateIndex>, filled: cortex_shard_api::Oid, epoch: u64 },
     /// Removes the hidden index.
     AbandonIndex,
+    /// Builds the `renewed` indexes of a table again, and gives the `moved` ones a tablespace.
+    /// REINDEX has checked the privileges.
+    #[doc(hidden)]
+    Renew {
+        table: cortex_shard_api::Oid,
+        renewed: Vec<cortex_shard_api::Oid>,
+        moved: Vec<(cortex_shard_api::Oid, String)>,
+    },
 }
 
 /// See `DdlCommand::Undrop`.

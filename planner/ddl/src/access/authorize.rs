@@ -17,8 +17,8 @@ use cortex_query_planner::{
 };
 use cortex_shard_api::{Oid, TypeMod, descriptor::ForeignKeyDescriptor};
 use cortex_sql_parser::ddl::{
-    AlterAction, AlterDefaults, AlterTable, CommentTarget, DdlCommand, DefaultsOf, ObjectKind,
-    QualifiedName, Triggers, TypeChange,
+    AlterAction, AlterDefaults, AlterTable, CommentTarget, ConversionStep, DdlCommand, DefaultsOf,
+    ObjectKind, QualifiedName, Triggers, TypeChange,
 };
 
 use crate::{Ddl, Work, nextval_sequence};
@@ -71,6 +71,7 @@ impl Ddl<'_> {
                 let existing = self.catalog.names.get(&(schema.oid, view.name.name.clone()));
                 existing.map_or(Ok(()), |oid| authority.require_owner(*oid))
             }
+            DdlCommand::ConvertIndexes { step: ConversionStep::Renew { .. }, .. } => Ok(()),
             DdlCommand::AlterSequence { name, .. }
             | DdlCommand::Refresh { name, .. }
             | DdlCommand::Cluster { table: Some(name), .. }

@@ -58,6 +58,11 @@ fn temporary_objects_block_drops_and_follow_renames() -> Result<()> {
 }
 
 #[test]
+fn foreign_keys_and_reindex_reach_tables_of_other_owners() -> Result<()> {
+    compare(include_str!("other_owners.txt"))
+}
+
+#[test]
 fn extensions_limits_and_role_settings_belong_to_one_database() -> Result<()> {
     compare(include_str!("databases.txt"))
 }
