@@ -1,6 +1,6 @@
 //! float4 and float8: input as `strtod`, output in the shortest form that reads back equal.
 
-use std::fmt::Write;
+use std::{fmt::Write, num::IntErrorKind};
 
 use super::spaces::trim;
 use crate::error::{ValueError, ValueErrorKind};
@@ -21,7 +21,7 @@ const DIGITS_F32: i32 = 6;
 
 pub(crate) fn parse_f64(text: &str) -> Result<f64, ValueError> {
     let body = number_body(text, "double precision")?;
-    let value = body.parse().ok().or_else(|| parse_hexadecimal(body));
+    let value = body.parse().ok().or_else(|| parse_hexadecimal(body, |it| it as f64));
     let value = value.ok_or_else(|| ValueError::invalid_text("double precision", text))?;
     check_range(value.is_infinite(), value == 0.0, body, "double precision")?;
     Ok(value)
@@ -36,18 +36,25 @@ pub(super) fn parse_f32(text: &str) -> Result<f32, ValueError> {
 
 /// Reads a number without a check of its range.
 pub(super) fn read_f32(body: &str) -> Option<f32> {
-    body.parse().ok().or_else(|| parse_hexadecimal(body).map(|it| it as f32))
+    body.parse()
+        .ok()
+        .or_else(|| parse_hexadecimal(body, |it| (it as f32).into()).map(|it| it as f32))
 }
 
-/// Reads a number such as `-0x1.8p3`.
+/// Reads a number such as `-0x1.8p3`. `round` gives the mantissa the precision of the result.
 #[cold]
-fn parse_hexadecimal(body: &str) -> Option<f64> {
+fn parse_hexadecimal(body: &str, round: fn(u64) -> f64) -> Option<f64> {
     let unsigned = body.strip_prefix(['+', '-']).unwrap_or(body);
     let unsigned = unsigned.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
     let (digits, exponent) = unsigned.split_once(['p', 'P']).unwrap_or((unsigned, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     (whole.len() + fraction.len() > 0).then_some(())?;
-    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
+    let exponent = exponent.parse::<i32>().or_else(|error| match error.kind() {
+        IntErrorKind::PosOverflow => Ok(i32::MAX),
+        IntErrorKind::NegOverflow => Ok(i32::MIN),
+        _ => Err(error),
+    });
+    let mut exponent = i64::from(exponent.ok()?) - 4 * fraction.len() as i64;
     let mut mantissa = 0_u64;
     for digit in whole.chars().chain(fraction.chars()) {
         let digit = u64::from(digit.to_digit(16)?);
@@ -60,7 +67,7 @@ fn parse_hexadecimal(body: &str) -> Option<f64> {
     }
     // One power of two could overflow although the product does not.
     let exponent = exponent.clamp(-2000, 2000) as i32;
-    let value = mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
+    let value = round(mantissa) * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2);
     Some(if body.starts_with('-') { -value } else { value })
 }
 
