@@ -16,12 +16,17 @@ use std::{
 use super::{Graph, is_linkable};
 use crate::{
     index::Collected,
+    options::Metric,
     store::slots::{Kind, NONE, Slots},
 };
 
 /// If more than this share of nodes is removed at once, a rebuild costs less than the quality lost
 /// by repairing.
 const REBUILD_SHARE: f64 = 0.3;
+
+/// By inner product, nearly all links lead to a few long vectors, and repairs cannot find the next
+/// longest. A rebuild is advised once this share of the links has been lost.
+const LOST_LINKS_MAX: f64 = 0.5;
 
 /// Candidates to mend one list with: enough to choose from, few enough to compare.
 const MEND_MAX: usize = 128;
@@ -39,6 +44,11 @@ impl Graph {
         };
         if !doomed.is_empty() {
             let slots = self.store.slots.read();
+            if self.store.options.metric == Metric::InnerProduct {
+                let mut lost = self.lost_links.lock();
+                *lost += self.doomed_share_of_links(&slots);
+                collected.is_rebuild_advised |= *lost > LOST_LINKS_MAX;
+            }
             self.move_root(&slots);
             for &id in &doomed {
                 let parent = slots.parent(id);
@@ -54,6 +64,17 @@ impl Graph {
         self.promote_all(oldest);
         self.anchor_next();
         collected
+    }
+
+    fn doomed_share_of_links(&self, slots: &Slots) -> f64 {
+        let (mut n_links, mut n_doomed) = (0_u64, 0_u64);
+        for id in (0..self.store.n_slots()).filter(|&id| is_linkable(slots, id)) {
+            for next in slots.neighbours(id, 0) {
+                n_links += 1;
+                n_doomed += u64::from(!is_linkable(slots, next));
+            }
+        }
+        n_doomed as f64 / n_links.max(1) as f64
     }
 
     /// Marks ended entries. Returns the ended entries that are not nodes and are out of all chains,

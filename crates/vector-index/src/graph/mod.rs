@@ -88,6 +88,8 @@ pub(crate) struct Graph {
     n_cursors: AtomicUsize,
     /// Where the next collection begins to look whether nodes find themselves.
     next_anchor: AtomicU32,
+    /// The sum of the shares of the lowest layer's links that each collection has removed.
+    lost_links: Mutex<f64>,
     /// Entries outside of the graph: see [`Probe::loose`].
     loose: RwLock<Vec<u32>>,
     unlinked: Mutex<Unlinked>,
@@ -110,6 +112,7 @@ impl Graph {
             maintenance: Mutex::default(),
             n_cursors: AtomicUsize::new(0),
             next_anchor: AtomicU32::new(0),
+            lost_links: Mutex::new(0.0),
             loose: RwLock::default(),
             unlinked: Mutex::default(),
             late_links: RwLock::default(),

@@ -167,6 +167,19 @@ fn graph_finds_products_of_vectors_of_any_length() {
 }
 
 #[test]
+fn loss_of_the_longest_vectors_advises_a_rebuild_for_inner_products() {
+    let mut data = Data::load(2_000);
+    for vector in &mut data.vectors[..100] {
+        vector.iter_mut().for_each(|x| *x *= 9.0);
+    }
+    for (removed, is_advised) in [(1..=100, true), (101..=200, false)] {
+        let index = built(&Options::new(DIM, Metric::InnerProduct), &data);
+        removed.for_each(|key| _ = index.remove(key, 2).expect("removes"));
+        assert_eq!(index.collect(2).expect("collects").is_rebuild_advised, is_advised);
+    }
+}
+
+#[test]
 fn given_answers_are_the_exact_ones() {
     let data = Data::load(30_000);
     if data.truth.is_empty() {
