@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cortex_functions::{
     effects::has_call,
-    lower::can_refuse,
+    lower::{can_fail, can_refuse},
     registry::is_routine,
     walk::{Walk, WalkPlan},
 };
@@ -53,7 +53,7 @@ pub(super) fn needs_its_branch(subquery: &SubqueryExpr) -> bool {
         is_routine(it) || ["(vector,", "(halfvec,", "(sparsevec,"].iter().any(|ty| it.contains(ty))
     };
     !outer_columns(&subquery.plan).is_empty()
-        && has_expression(subquery, &|expr| can_refuse(expr) || has_call(expr, &is_costly))
+        && has_expression(subquery, &|expr| can_fail(expr) || has_call(expr, &is_costly))
         && !is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
 

@@ -44,6 +44,7 @@ use super::{
     engine_error,
     finish::{ARRIVAL, row_number},
     project,
+    set_returning::with_terms_below_sets,
     volatile::is_volatile_plan,
     window::WindowParts,
 };
@@ -330,7 +331,8 @@ impl Push<'_, '_> {
         match plan {
             LogicalPlan::Projection(projection) => self.push_projection(projection),
             LogicalPlan::Filter(filter) => {
-                let Some(input) = self.push(&filter.input)? else { return Ok(None) };
+                let input = with_terms_below_sets(filter).map_err(engine_error)?;
+                let Some(input) = self.push(&input)? else { return Ok(None) };
                 let predicate = self.replace(filter.predicate.clone(), &input.domain)?;
                 let plan = LogicalPlanBuilder::from(input.plan).filter(predicate);
                 self.built(plan, input.domain)

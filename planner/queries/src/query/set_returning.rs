@@ -4,7 +4,7 @@
 //! lockstep, and shorter results are padded with NULL, as in PostgreSQL.
 
 use cortex_functions::{
-    effects::Calls,
+    effects::{Calls, has_call},
     lower as functions, registry,
     series::{self, ORDINALITY_COLUMN, SERIES_COLUMN},
     walk::{Walk, WalkPlan},
@@ -16,7 +16,11 @@ use datafusion::{
         Column, NullHandling, ScalarValue, UnnestOptions,
         tree_node::{Transformed, TransformedResult, TreeNodeRecursion},
     },
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, lit, when},
+    error::DataFusionError,
+    logical_expr::{
+        Expr, Filter, LogicalPlan, LogicalPlanBuilder, Projection, lit, utils::split_conjunction,
+        when,
+    },
 };
 
 use super::{
@@ -275,6 +279,50 @@ pub(super) fn guard_sets(plan: LogicalPlan, terms: &[TypedExpr]) -> Result<Logic
     })
     .data()
     .map_err(engine_error)
+}
+
+/// Returns the input of a correlated filter, with copies of its terms below the functions in FROM
+/// that can fail. These functions then see only the rows that an outer row needs.
+pub(super) fn with_terms_below_sets(filter: &Filter) -> Result<LogicalPlan, DataFusionError> {
+    fn add(plan: LogicalPlan, term: &Expr) -> Result<Transformed<LogicalPlan>, DataFusionError> {
+        let can_pass = |lists: &Projection| {
+            term.column_refs().into_iter().all(|it| lists.input.schema().has_column(it))
+        };
+        match &plan {
+            LogicalPlan::Projection(fields) if can_pass(fields) => {
+                plan.map_children(|input| add(input, term))
+            }
+            LogicalPlan::Unnest(unnest)
+                if let LogicalPlan::Projection(lists) = &*unnest.input
+                    && can_pass(lists) =>
+            {
+                let can_fail = lists.expr.iter().any(functions::can_refuse);
+                let filter = |rows: LogicalPlan| match add(rows, term)? {
+                    rows if rows.transformed || !can_fail => Ok(rows),
+                    rows => LogicalPlanBuilder::from(rows.data)
+                        .filter(term.clone())?
+                        .build()
+                        .map(Transformed::yes),
+                };
+                plan.map_children(|lists| lists.map_children(filter))
+            }
+            _ => Ok(Transformed::no(plan)),
+        }
+    }
+    let has_subquery = |it: &Expr| {
+        Ok(matches!(it, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_)))
+    };
+    let mut input = LogicalPlan::clone(&filter.input);
+    for term in split_conjunction(&filter.predicate) {
+        let is_plain = !functions::can_refuse(term)
+            && !functions::is_volatile(term)
+            && !has_call(term, &registry::is_routine)
+            && !term.exists(has_subquery)?;
+        if is_plain && term.contains_outer() {
+            input = add(input, term)?.data;
+        }
+    }
+    Ok(input)
 }
 
 pub(super) fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {

@@ -27,7 +27,7 @@ use datafusion::{
 
 use super::{
     arithmetic::ArithmeticUdf, cast::CastUdf, list::MakeList, quantified::Quantified,
-    row_by_row::RowByRow, udf::KernelUdf,
+    record_set::RecordSet, row_by_row::RowByRow, udf::KernelUdf,
 };
 use crate::{
     condition::{Condition, Use},
@@ -70,15 +70,21 @@ fn function_refuses(function: &ScalarUDF) -> bool {
         };
         is_text(from) && !is_text(to)
     };
+    // Each set function of JSON needs an array or an object.
+    let takes_json = |args: &[SqlType]| matches!(args, [SqlType::Json | SqlType::Jsonb, ..]);
     let inner: &dyn std::any::Any = function.inner().as_ref();
     if let Some(kernel) = inner.downcast_ref::<KernelUdf>() {
         return REFUSING.binary_search(&kernel.call.name).is_ok()
+            || kernel.call.returns_set && takes_json(&kernel.call.args)
             || matches!(kernel.call.implementation, Implementation::Cast)
                 && kernel
                     .call
                     .args
                     .first()
                     .is_some_and(|from| is_read(*from, kernel.call.returns));
+    }
+    if let Some(set) = inner.downcast_ref::<RecordSet>() {
+        return takes_json(&set.args);
     }
     if let Some(cast) = inner.downcast_ref::<CastUdf>() {
         return is_read(cast.from.ty, cast.to.ty);
@@ -171,8 +177,8 @@ fn function_can_fail(
     if inner.is::<RowByRow>() {
         return true;
     }
-    // Arrays of different dimensions cannot be combined.
-    if inner.downcast_ref::<MakeList>().is_some_and(|list| list.nests) {
+    // Arrays of different dimensions cannot be combined, and set functions check their input.
+    if inner.downcast_ref::<MakeList>().is_some_and(|list| list.nests) || inner.is::<RecordSet>() {
         return !varying(&args()).is_empty();
     }
     // The remaining custom functions build keys and unpack rows. DataFusion's functions only
