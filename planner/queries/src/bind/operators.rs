@@ -469,7 +469,7 @@ impl Binder<'_> {
         };
         let Some(element) = array.ty.ty.element() else { return Err(not_an_array(position)) };
         let call = registry::resolve_operator(name, Some(left.ty.ty), element)
-            .map_err(|error| PlanError::from(error).at(position))?;
+            .map_err(|error| self.explain_quantified_operator(name, error.into()).at(position))?;
         if call.returns != SqlType::Bool {
             return Err(PlanError::new(
                 PlanErrorKind::WrongObjectType,

@@ -270,7 +270,8 @@ impl Binder<'_> {
         for (left, column) in lefts.into_iter().zip(columns) {
             let right = TypedExpr::new(Kind::Plan(Expr::Column(column.column.clone())), column.ty)
                 .with_collation(column.collated);
-            let compared = self.compare(op, left, right, position)?;
+            let compared = self.compare(op, left, right, position);
+            let compared = compared.map_err(|it| self.explain_quantified_operator(op, it))?;
             let Kind::Call { call, args } = compared.kind else {
                 return Err(PlanError::new(PlanErrorKind::Internal, "comparison is not a call"));
             };

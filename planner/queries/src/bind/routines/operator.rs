@@ -6,12 +6,23 @@ use sqlparser::ast::BinaryOperator;
 
 use super::signature::arg_type;
 use crate::{
-    PlanError,
+    PlanError, PlanErrorKind,
     bind::{Binder, operators::operator_name},
     catalog::aggregates::Support,
 };
 
 impl Binder<'_> {
+    /// Adds a hint to the error of ANY or ALL, if a user has defined the missing operator.
+    pub(crate) fn explain_quantified_operator(&self, symbol: &str, error: PlanError) -> PlanError {
+        let mut operators = self.namespace.catalog.schema_objects.values();
+        if error.kind != PlanErrorKind::UndefinedFunction
+            || !operators.any(|it| it.operator().is_some_and(|it| it.symbol == symbol))
+        {
+            return error;
+        }
+        error.with_hint("ANY, ALL and IN cannot use an operator of CREATE OPERATOR. Use EXISTS.")
+    }
+
     /// Returns the function of the user's operator that an expression means. A built-in operator
     /// wins, unless only the user's one has exactly these types.
     pub(in crate::bind) fn choose_operator(
