@@ -5,6 +5,7 @@
 //! sent to the client, so the caller can run the statement in another way.
 
 mod block;
+mod branches;
 mod groups;
 mod members;
 mod merge;

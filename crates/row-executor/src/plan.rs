@@ -299,6 +299,10 @@ pub struct Expr {
     #[doc(hidden)]
     #[serde(skip)]
     pub calls_routine: bool,
+    /// True if a subquery with such a call is in a branch, which a row may skip.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub skips_subqueries: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -288,15 +288,25 @@ impl<'a> Run<'a> {
 
     /// Runs the subqueries of an expression, and charges for its evaluation.
     async fn prepare(&mut self, expr: &Expr) -> Result<(), Halt> {
-        for subquery in &expr.subqueries {
-            if subquery.is_correlated || !self.computed.contains(&subquery.register) {
-                // A future is copied when it is created, so those of each row box their rare parts.
-                self.registers[subquery.register] = Box::pin(self.subquery(subquery)).await?;
-                self.computed.extend((!subquery.is_correlated).then_some(subquery.register));
+        if expr.skips_subqueries {
+            self.run_reached_subqueries(&expr.scalar, expr).await?;
+        } else {
+            for subquery in &expr.subqueries {
+                self.run_subquery(subquery).await?;
             }
         }
         let n_elements: usize = expr.arrays.iter().map(|array| self.array_length(array)).sum();
         self.charge((expr.n_nodes + n_elements) / NODES_PER_UNIT)
+    }
+
+    /// Fills the register of a subquery.
+    pub(crate) async fn run_subquery(&mut self, subquery: &Subquery) -> Result<(), Halt> {
+        if subquery.is_correlated || !self.computed.contains(&subquery.register) {
+            // A future is copied when it is created, so those of each row box their rare parts.
+            self.registers[subquery.register] = Box::pin(self.subquery(subquery)).await?;
+            self.computed.extend((!subquery.is_correlated).then_some(subquery.register));
+        }
+        Ok(())
     }
 
     /// Returns the length of an array that needs no evaluation, and otherwise 0.
@@ -335,7 +345,10 @@ impl<'a> Run<'a> {
 
     /// Evaluates an expression that calls a user's function. That is not charged, because
     /// DataFusion would make the call for more rows.
-    fn call<'r>(&'r mut self, expr: &'r ScalarExpr) -> BoxFuture<'r, Result<Datum, Halt>> {
+    pub(crate) fn call<'r>(
+        &'r mut self,
+        expr: &'r ScalarExpr,
+    ) -> BoxFuture<'r, Result<Datum, Halt>> {
         self.host.evaluate(expr, &self.registers, self.parameters, &self.eval)
     }
 

@@ -22,7 +22,7 @@ const JOINS: [&str; 11] = [
     "CROSS JOIN ROWS FROM (unnest(ARRAY[?]), string_to_table(c.id::text, '1')) u (n, part)",
 ];
 
-const FILTERS: [&str; 23] = [
+const FILTERS: [&str; 26] = [
     "true",
     "c.tenant < ?",
     "c.tenant IN (SELECT owner FROM documents WHERE id < ?)",
@@ -42,6 +42,9 @@ const FILTERS: [&str; 23] = [
     "c.tenant NOT IN (SELECT * FROM owners(?))",
     "(c.tenant = first_owner(?) OR CASE WHEN c.id < 0 THEN first_owner(-1) > 0 END)",
     "100 / (c.tenant + 1) > ?",
+    "(c.tenant < 5 OR EXISTS (SELECT FROM documents x WHERE x.id = first_owner(c.tenant - 5) + ?))",
+    "NOT (c.tenant >= 5 AND (SELECT first_owner(c.tenant - 5)) > ?)",
+    "CASE WHEN c.tenant < 5 THEN c.id > ? ELSE (SELECT first_owner(c.tenant - 5)) > 20 END",
     "(c.tenant, c.id % 2) IN (SELECT * FROM pairs(?))",
     "(c.tenant, c.id % 2) IN (SELECT owner, 1 FROM inlined_owners(?))",
     "c.tenant IN (SELECT unnest(ARRAY[?, 7, c.document]))",
@@ -127,6 +130,8 @@ fn run(client: &mut Client, (tables, method): (&str, &str), seed: u64) -> Result
         ("WHERE meta ->> 'team' = 'absent'", "candidates=0"),
         ("WHERE document IN (SELECT id FROM documents WHERE owner > 9)", "VectorScan"),
         ("WHERE is_owner(tenant, 20)", "VectorScan"),
+        ("WHERE tenant < 5 OR (SELECT first_owner(tenant - 5)) > 20", "VectorScan"),
+        ("WHERE coalesce(tenant, (SELECT first_owner(-1))) > 9", "VectorScan"),
         ("WHERE tenant IN (SELECT owners(20))", "Vector"),
         (&format!("{join} AND tenant IN (SELECT * FROM owners(20))"), "VectorScan"),
         ("WHERE (tenant, c.id % 2) IN (SELECT * FROM pairs(90))", "VectorScan"),

@@ -295,11 +295,16 @@ fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<
     let Some(((at, index, spec), vector)) = fitting.next() else {
         let orders =
             indexes.iter().map(|it| format!("{} has {}", it.1.name, it.2.metric.operator()));
-        return Some(match Vec::from_iter(orders).join(", ") {
-            none if none.is_empty() => format!("not all tables below {name} have the same index"),
-            orders => format!(
+        let mut is_own = |part: &TypedExpr| {
+            let Kind::Column { column, level: 0 } = &part.kind else { return false };
+            indexes.iter().any(|it| columns_of(&it.2.vector).contains(&column.position))
+        };
+        return Some(match key.any(&mut is_own) {
+            false => format!("not all tables below {name} have the same index"),
+            true => format!(
                 "the first sort key is not the ascending distance of an indexed column or \
-                 expression (index {orders})"
+                 expression (index {})",
+                Vec::from_iter(orders).join(", ")
             ),
         });
     };

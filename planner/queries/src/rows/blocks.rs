@@ -542,9 +542,7 @@ impl Planner {
 
     fn expr(&mut self, scalar: &ScalarExpr) -> Expr {
         let mut scalar = scalar.clone();
-        if calls_routine(&scalar) {
-            self.extract_calls(&mut scalar);
-        }
+        self.extract_calls(&mut scalar);
         self.expr_in_place(scalar)
     }
 
@@ -582,8 +580,13 @@ impl Planner {
         let subqueries = registers.filter_map(|register| self.subquery(register)).collect();
         self.extract_constants(&mut scalar);
         let (mut n_nodes, mut arrays, mut pending) = (0, Vec::new(), vec![&scalar]);
+        let (has_call, mut skips_subqueries) = (self.subqueries.have_call(&scalar), false);
         while let Some(node) = pending.pop() {
+            use ScalarExpr::{And, Case, Coalesce, Or};
             n_nodes += 1;
+            skips_subqueries |= has_call
+                && matches!(node, And(_) | Or(_) | Case { .. } | Coalesce { .. })
+                && self.subqueries.have_call(node);
             if let ScalarExpr::Call { function, args, .. } = node
                 && compared_with_any(function).is_some()
             {
@@ -592,7 +595,15 @@ impl Planner {
             pending.extend(children(node));
         }
         let calls_routine = calls_routine(&scalar);
-        Expr { scalar, subqueries, n_nodes, arrays, is_searched: false, calls_routine }
+        Expr {
+            scalar,
+            subqueries,
+            n_nodes,
+            arrays,
+            is_searched: false,
+            calls_routine,
+            skips_subqueries,
+        }
     }
 
     fn subquery(&mut self, register: usize) -> Option<Arc<Subquery>> {

@@ -125,7 +125,7 @@ pub(super) fn over_row(
     parameters: &mut Vec<ScalarExpr>,
 ) -> Option<()> {
     let reads_row = subqueries.inputs(term).range(registers.clone()).next().is_some();
-    let has_call = calls_routine(term);
+    let has_call = calls_routine(term) || subqueries.have_call(term);
     match term {
         ScalarExpr::Literal { .. } => {}
         _ if !reads_row => {

@@ -9,7 +9,7 @@ use std::{
 
 use cortex_functions::{
     registry::{Volatility, is_routine},
-    scalar::columns_of,
+    scalar::{calls_routine, columns_of},
 };
 use cortex_row_executor::{
     operators::{Combined, Operator},
@@ -92,6 +92,8 @@ pub(super) struct Nested {
     pub select: Select,
     /// Registers of the queries around it that it reads.
     pub free: BTreeSet<usize>,
+    /// True if it calls a user's function.
+    has_call: bool,
 }
 
 /// The subqueries of expressions, by the register of their result.
@@ -111,8 +113,13 @@ impl Subqueries {
         inputs
     }
 
+    /// True if a subquery of the expression calls a user's function.
+    pub fn have_call(&self, expr: &ScalarExpr) -> bool {
+        columns_of(expr).iter().any(|at| self.0.get(at).is_some_and(|it| it.1.has_call))
+    }
+
     pub fn nest(&self, select: Select) -> Arc<Nested> {
-        let mut free = BTreeSet::new();
+        let (mut free, mut has_call) = (BTreeSet::new(), false);
         let mut exprs: Vec<&ScalarExpr> = select.filter.iter().chain(&select.having).collect();
         exprs.extend(select.outputs.iter().chain(select.groups.iter().flatten()));
         exprs.extend(&select.guards.late);
@@ -124,12 +131,15 @@ impl Subqueries {
             exprs.extend(relation.outer_on.iter().flatten().chain(&relation.late_on));
             if let Rows::Query(nested) = &relation.rows {
                 free.extend(&nested.free);
+                has_call |= nested.has_call;
             }
         }
+        has_call |= exprs.iter().any(|it| calls_routine(it) || self.have_call(it));
         free.extend(exprs.into_iter().flat_map(|expr| self.inputs(expr)));
         free.retain(|register| !select.fills(*register));
         if let Some((operator, other)) = &select.then {
             free.extend(other.iter().flat_map(|it| &it.free));
+            has_call |= other.as_ref().is_some_and(|it| it.has_call);
             // A query that reads the last rows of a recursion must run again for each step.
             match operator {
                 Operator::LastRows(register) => free.extend([register]),
@@ -137,7 +147,7 @@ impl Subqueries {
                 _ => {}
             }
         }
-        Arc::new(Nested { select, free })
+        Arc::new(Nested { select, free, has_call })
     }
 }
 
@@ -206,8 +216,6 @@ struct Resolver {
     /// True if the query reads the rows of a function outside of a search. DataFusion streams them,
     /// and sends the searches for all of them together.
     has_function: bool,
-    /// The CASE and COALESCE expressions around the one that is being resolved.
-    n_branches: usize,
     nesting: usize,
     n_nodes: usize,
 }
@@ -513,20 +521,7 @@ impl Resolver {
                 return None;
             }
             Kind::Aggregate(call) => register(self.aggregate(call)?),
-            Kind::Subquery(subquery) => {
-                let had_calls = std::mem::take(&mut self.resolved.has_calls);
-                let result = self.subquery(subquery)?;
-                // Subqueries run before their expression, and a function's error is final.
-                (!self.resolved.has_calls || self.n_branches == 0).then_some(())?;
-                self.resolved.has_calls |= had_calls;
-                result
-            }
-            Kind::Case { .. } | Kind::Coalesce(_) => {
-                self.n_branches += 1;
-                let replaced = expr.children_mut().into_iter().try_for_each(|it| self.replace(it));
-                self.n_branches -= 1;
-                return replaced;
-            }
+            Kind::Subquery(subquery) => self.subquery(subquery)?,
             kind => {
                 if matches!(kind, Kind::Call { call, .. } if call.volatility == Volatility::Volatile)
                 {
