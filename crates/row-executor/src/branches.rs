@@ -3,7 +3,7 @@
 //! The error of a user's function ends the statement. A subquery with such a call must therefore not
 //! run for a row that skips its branch of CASE, or its operand of COALESCE, AND or OR.
 
-use cortex_kernels::scalar::{calls_routine, children, columns_of, repeated::is_again};
+use cortex_kernels::scalar::{calls_routine, children, columns_of, repeated::has_again};
 use cortex_shard_api::{Datum, ScalarExpr};
 use futures::future::BoxFuture;
 
@@ -11,11 +11,6 @@ use crate::{Halt, plan::Expr, run::Run};
 
 fn has_subquery(part: &ScalarExpr, expr: &Expr) -> bool {
     columns_of(part).into_iter().any(|at| expr.subqueries.iter().any(|it| it.register == at))
-}
-
-/// True if a part of the expression reads a value that another part computes.
-fn repeats(expr: &ScalarExpr) -> bool {
-    is_again(expr) || children(expr).into_iter().any(repeats)
 }
 
 impl Run<'_> {
@@ -50,7 +45,8 @@ impl Run<'_> {
                 ScalarExpr::And(_) => Some(|it| matches!(it, Datum::Bool(false))),
                 ScalarExpr::Or(_) => Some(|it| matches!(it, Datum::Bool(true))),
                 ScalarExpr::Coalesce { .. } => Some(|it| !it.is_null()),
-                _ if repeats(part) => return Err(Halt::Invalid),
+                // An operand alone would lack the repeated value.
+                _ if has_again(part) => return Err(Halt::Invalid),
                 _ => None,
             };
             for operand in &parts[..last] {

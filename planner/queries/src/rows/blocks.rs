@@ -13,7 +13,8 @@ use std::{
 use cortex_functions::{
     registry::compared_with_any,
     scalar::{
-        calls_routine, children, children_mut, columns_of, is_volatile, repeated::is_again,
+        calls_routine, children, children_mut, columns_of, is_volatile,
+        repeated::{has_again, is_again},
         runs_in_shard,
     },
 };
@@ -120,10 +121,7 @@ fn is_constant(expr: &ScalarExpr) -> bool {
 /// True if a shard can evaluate an expression whose constants the gateway has computed.
 fn can_travel(expr: &ScalarExpr) -> bool {
     // `runs_in_shard` takes a repeated value for a constant, which `extract_constants` does not.
-    fn repeats(expr: &ScalarExpr) -> bool {
-        is_again(expr) || children(expr).into_iter().any(repeats)
-    }
-    runs_in_shard(expr) && !repeats(expr) && !is_volatile(expr)
+    runs_in_shard(expr) && !has_again(expr) && !is_volatile(expr)
 }
 
 /// True unless the outermost loop reads a whole table.
@@ -159,6 +157,7 @@ struct Planner {
     needs_search: bool,
     /// True if a query vector depends on the searched table through other relations.
     has_failed: bool,
+    /// See `Shape::is_guarded`.
     is_guarded: bool,
     has_lookup: bool,
     has_union: bool,

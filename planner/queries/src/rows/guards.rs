@@ -34,9 +34,8 @@ impl Select {
     /// True if a step could pass a row to a function before a join has hidden that row.
     pub(super) fn has_early_reader(&self, subqueries: &Subqueries) -> bool {
         let is_own = |register: &usize| self.fills(*register);
-        let vectors = self.nearest.iter().flat_map(|it| subqueries.inputs(&it.vector));
         self.guards.has_join
-            && (Vec::from_iter(vectors).iter().any(is_own)
+            && (self.nearest.iter().any(|it| subqueries.inputs(&it.vector).iter().any(is_own))
                 || self.relations.iter().any(|relation| {
                     !relation.late_on.is_empty()
                         || matches!(&relation.rows, Rows::Query(it) if it.free.iter().any(is_own))

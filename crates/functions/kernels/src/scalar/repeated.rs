@@ -33,6 +33,12 @@ pub fn is_again(expr: &ScalarExpr) -> bool {
     matches!(expr, ScalarExpr::Call { function, .. } if function == AGAIN)
 }
 
+/// True if a part of the expression is `again`.
+#[doc(hidden)]
+pub fn has_again(expr: &ScalarExpr) -> bool {
+    is_again(expr) || super::children(expr).into_iter().any(has_again)
+}
+
 fn named(name: i32) -> ScalarExpr {
     ScalarExpr::literal(Datum::Int4(name), SqlType::Int4)
 }

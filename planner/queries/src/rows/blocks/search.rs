@@ -81,9 +81,9 @@ impl Planner {
             let is_radius = nearest.radius.as_ref().is_some_and(|it| it.0 == *number);
             let is_ready = !self.subqueries.inputs(term).into_iter().any(|it| join.is_open(it));
             let is_late = *number >= all.len();
-            let is_sent = is_ready && !is_radius && (knows_hidden || !is_late);
+            let may_send = is_ready && !is_radius && (knows_hidden || !is_late);
             let relation = &relations[nearest.relation];
-            match is_sent.then(|| self.sent_term(term, relation, &mut parameters)).flatten() {
+            match may_send.then(|| self.sent_term(term, relation, &mut parameters)).flatten() {
                 Some(term) if is_late => late.push(term),
                 Some(term) => filter.push(term),
                 None => {
