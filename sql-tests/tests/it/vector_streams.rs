@@ -2,7 +2,7 @@
 //! a sort of a table without a vector index. The tables are small, so the indexes are exact.
 
 use anyhow::{Result, ensure};
-use cortex_sql_tests::{Client, ClusterServer, CortexServer};
+use cortex_sql_tests::{Client, ClusterServer, CortexServer, patience::await_value};
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use crate::locks::value;
@@ -782,6 +782,12 @@ fn search_that_scans_a_shard_is_listed() -> Result<()> {
     let listed = "SELECT kind FROM cortex.problems WHERE kind LIKE 'vector%' GROUP BY 1";
     let search = "SELECT id FROM p ORDER BY e <-> '[0,0]' LIMIT 1";
     client.simple(POINTS)?;
+    // In a transaction, CREATE INDEX does not wait for the build.
+    await_value(
+        &mut client,
+        "SELECT state FROM cortex.indexes WHERE index_name = 'p_e_idx'",
+        "ready",
+    )?;
     ensure!(value(&mut client, search)? == "1" && value(&mut client, listed)?.is_empty());
     client.simple(
         "BEGIN; INSERT INTO p SELECT n, n, ARRAY[n, 9] FROM generate_series(401, 3400) n",
