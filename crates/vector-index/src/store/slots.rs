@@ -142,7 +142,8 @@ pub(crate) struct Layout {
     payload: Payload,
     metric: Metric,
     element: Element,
-    dim: usize,
+    /// See `ranks::blur_factor`.
+    blur_factor: f32,
     /// See [`Options::is_direct`].
     is_direct: bool,
     /// Values, bytes of codes or words of a payload, with padding.
@@ -184,7 +185,7 @@ impl Layout {
             payload,
             metric: options.metric,
             element: options.element,
-            dim,
+            blur_factor: ranks::blur_factor(dim),
             is_direct: options.is_direct(),
             n_payload,
             n_values,

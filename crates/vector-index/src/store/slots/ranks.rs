@@ -1,6 +1,6 @@
 //! Computes distances from entries to a query vector, and between entries.
 
-use super::{Payload, Slots, plain_f32, plain_i8, plain_u16};
+use super::{Layout, Payload, Slots, plain_f32, plain_i8, plain_u16};
 use crate::{
     int4,
     options::{Element, Metric},
@@ -10,7 +10,13 @@ use crate::{
 /// The full vectors are compared if their squared distance is below this many standard deviations
 /// of its estimate from int8 codes. Otherwise the codes would decide at random among vectors that
 /// are far from the origin compared to their spread.
-const DEVIATIONS_MIN: f64 = 32.0;
+const DEVIATIONS_MIN: f32 = 32.0;
+
+/// Returns the constants of the test in `Slots::is_blurred`, which runs for each distance. The
+/// errors of the dimensions are independent, so the variance falls with their number.
+pub(super) fn blur_factor(dim: usize) -> f32 {
+    4.0 * DEVIATIONS_MIN * DEVIATIONS_MIN / dim as f32
+}
 
 impl Slots {
     /// Returns the rank that orders the answer, from the full vectors. With int4 codes, the rank is
@@ -88,14 +94,17 @@ impl Slots {
     /// given by its squared norm and its residual.
     #[inline]
     fn is_blurred(&self, dot: f32, sides: [(f32, f32); 2]) -> bool {
-        let is_cosine = self.layout.metric == Metric::Cosine;
-        let [(a, off_a), (b, off_b)] = sides
-            .map(|(norm2, off)| (if is_cosine { 1.0 } else { f64::from(norm2) }, f64::from(off)));
-        let distance2 = (a + b - 2.0 * f64::from(dot)).max(0.0);
-        // The errors of the dimensions are independent, so this is `dim` times the variance.
-        let noise = 4.0 * (a * off_b * off_b + b * off_a * off_a);
-        distance2 * distance2 * (self.layout.dim as f64) < DEVIATIONS_MIN * DEVIATIONS_MIN * noise
-            && !sides.iter().any(|it| quantize::is_loose(self.layout.metric, it.0))
+        let Layout { metric, blur_factor, .. } = self.layout;
+        let is_near = if metric == Metric::Cosine {
+            let ([(_, off_a), (_, off_b)], distance2) = (sides, (2.0 - 2.0 * dot).max(0.0));
+            distance2 * distance2 < blur_factor * (off_a * off_a + off_b * off_b)
+        } else {
+            // Fourth powers of other lengths than 1 can leave the range of f32.
+            let [(a, off_a), (b, off_b)] = sides.map(|it| (f64::from(it.0), f64::from(it.1)));
+            let distance2 = (a + b - 2.0 * f64::from(dot)).max(0.0);
+            distance2 * distance2 < f64::from(blur_factor) * (a * off_b * off_b + b * off_a * off_a)
+        };
+        is_near && !sides.iter().any(|it| quantize::is_loose(metric, it.0))
     }
 
     /// Like `rank_between`, from the full vectors of two entries with int8 codes.
