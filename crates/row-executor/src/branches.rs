@@ -1,7 +1,7 @@
 //! Runs only the subqueries that the evaluation of an expression reaches.
 //!
-//! The error of a user's function ends the statement. A subquery with such a call must therefore not
-//! run for a row that skips its branch of CASE, or its operand of COALESCE, AND or OR.
+//! The error of a user's function ends the statement. A subquery with such a call must therefore
+//! not run for a row that skips its branch of CASE, or its operand of COALESCE, AND or OR.
 
 use cortex_kernels::scalar::{calls_routine, children, columns_of, repeated::has_again};
 use cortex_shard_api::{Datum, ScalarExpr};

@@ -182,7 +182,7 @@ impl Graph {
     ) -> Option<u32> {
         let m = self.store.options.m as u32;
         for _ in 0..ADOPTIONS_MAX {
-            // Only if no other node has capacity may children take all links except the parent link.
+            // Children may take all links except the parent link only if no other node has room.
             for least_max in [0, 2 * m - 1] {
                 let near = chosen.iter().chain(nearest).map(|&(_, node)| node);
                 let parent = self
