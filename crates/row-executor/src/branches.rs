@@ -3,14 +3,19 @@
 //! The error of a user's function ends the statement. A subquery with such a call must therefore
 //! not run for a row that skips its branch of CASE, or its operand of COALESCE, AND or OR.
 
-use cortex_kernels::scalar::{calls_routine, children, columns_of, repeated::has_again};
+use cortex_kernels::scalar::{calls_routine, children, repeated::has_again};
 use cortex_shard_api::{Datum, ScalarExpr};
 use futures::future::BoxFuture;
 
 use crate::{Halt, plan::Expr, run::Run};
 
 fn has_subquery(part: &ScalarExpr, expr: &Expr) -> bool {
-    columns_of(part).into_iter().any(|at| expr.subqueries.iter().any(|it| it.register == at))
+    match part {
+        ScalarExpr::Column { position, .. } => {
+            expr.subqueries.iter().any(|it| it.register == *position)
+        }
+        _ => children(part).into_iter().any(|it| has_subquery(it, expr)),
+    }
 }
 
 impl Run<'_> {
