@@ -20,7 +20,10 @@ use crate::{
         typed::{ColumnRef, Kind, SubqueryKind},
     },
     catalog::Table,
-    rows::{Shape, shape::is_shallow},
+    rows::{
+        Shape,
+        shape::{has_vector_index, is_shallow},
+    },
 };
 
 /// For each column. Nested unions could otherwise multiply them.
@@ -330,10 +333,6 @@ fn cause_in_table(table: &Table, key: &TypedExpr, is_ascending: bool) -> Option<
     } else {
         return None;
     })
-}
-
-fn has_vector_index(table: &Table) -> bool {
-    table.descriptor.indexes.iter().any(|it| it.vector().is_some())
 }
 
 /// Returns the table of a column that a vector index reads, also in a partition or a child.

@@ -109,7 +109,7 @@ impl Shape {
     /// A quick test before `has_search`.
     pub(crate) fn may_search(&self) -> bool {
         self.any_source(&mut { DEPTH_MAX }, &|source| match source {
-            ShapeSource::Table(it) => it.descriptor.indexes.iter().any(|it| it.vector().is_some()),
+            ShapeSource::Table(it) => has_vector_index(it),
             ShapeSource::Query(_) => false,
         })
     }
@@ -259,4 +259,8 @@ fn count_conditions(item: &TableWithJoins) -> Option<usize> {
         };
     }
     Some(count)
+}
+
+pub(crate) fn has_vector_index(table: &Table) -> bool {
+    table.descriptor.indexes.iter().any(|it| it.vector().is_some())
 }
