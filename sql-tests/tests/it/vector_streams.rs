@@ -352,7 +352,7 @@ fn function_of_a_search_sees_no_row_that_a_policy_or_a_barrier_hides() -> Result
     let sql =
         "EXPLAIN SELECT FROM by_join s LEFT JOIN evens ON spy(b) ORDER BY e <-> '[0,0]' LIMIT 3";
     let plan = value(&mut client, sql)?;
-    ensure!(plan.contains("sorted"), "{plan}");
+    ensure!(plan.contains("must wait for a policy or a security barrier"), "{plan}");
     Ok(())
 }
 
