@@ -84,8 +84,12 @@ impl LogHolds {
         };
     }
 
-    pub(crate) fn any_valid(&self) -> bool {
+    fn any_valid(&self) -> bool {
         self.0.read().values().any(|it| !it.is_invalid)
+    }
+
+    pub(crate) fn need_stamp(&self, has_changes: bool) -> bool {
+        self.0.read().values().any(|it| it.needs_stamp(has_changes))
     }
 }
 

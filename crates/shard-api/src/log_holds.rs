@@ -19,6 +19,9 @@ pub const PROVISIONAL: &str = "";
 /// The prefix of the holds of replication slots. The name of a backup's hold has no colon.
 pub const SLOT_PREFIX: &str = "slot:";
 
+/// Ends the name of a hold whose consumer orders only row changes, and reads no snapshot.
+pub const CHANGES_ONLY_SUFFIX: &str = ":changes";
+
 /// The limit of the provisional hold, and the default of others. A restart reads the retained log.
 pub const BYTES_DEFAULT: u64 = 4 << 30;
 
@@ -39,6 +42,11 @@ impl LogHold {
     /// Returns the name of the replication slot that owns the hold.
     pub fn slot(&self) -> Option<&str> {
         self.name.strip_prefix(SLOT_PREFIX)?.split(':').next()
+    }
+
+    /// True if the consumer needs a stamp before an entry with or without row changes.
+    pub fn needs_stamp(&self, has_changes: bool) -> bool {
+        !self.is_invalid && (has_changes || !self.name.ends_with(CHANGES_ONLY_SUFFIX))
     }
 
     /// Returns the bytes that the hold retains of a log with this end.

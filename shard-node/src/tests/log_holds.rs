@@ -6,7 +6,7 @@ use cortex_shard_api::{
     copies::CopyCursor,
     hybrid_clock,
     ids::Term,
-    log_holds::{LogChange, LogHold},
+    log_holds::{CHANGES_ONLY_SUFFIX, LogChange, LogHold, SLOT_PREFIX},
     replica::BACKUP,
 };
 
@@ -40,6 +40,25 @@ async fn read(shard: &Shard, after: LogIndex) -> Outcome<Option<Vec<Entry>>> {
         let numbered = (after.0 + 1..).map(LogIndex).zip(read.entries);
         numbered.map(|(index, it)| Entry { term: it.term, index, payload: it.payload }).collect()
     }))
+}
+
+#[tokio::test]
+async fn hold_for_changes_stamps_no_other_commit() -> Outcome {
+    let [leader, _] = pair().await?;
+    let shard = &*leader.shard;
+    let name = format!("{SLOT_PREFIX}s:0{CHANGES_ONLY_SUFFIX}");
+    let own = LogHold { name, bytes_max: u64::MAX, ..LogHold::default() };
+    let n_stamps = async || -> Outcome<usize> {
+        let entries = read(shard, LogIndex(0)).await?.expect("the log");
+        Ok(entries.iter().filter(|it| stamp_of(&it.payload).is_some()).count())
+    };
+    shard.change_log(LogChange::Create(own)).await?;
+    add(shard, 0..1).await?;
+    assert_eq!(n_stamps().await?, 1, "only the creation");
+    hold(shard, u64::MAX).await?;
+    add(shard, 1..2).await?;
+    assert_eq!(n_stamps().await?, 3, "another hold needs all stamps");
+    Ok(())
 }
 
 #[tokio::test]

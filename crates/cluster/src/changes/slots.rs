@@ -12,7 +12,7 @@ use cortex_shard_api::{
     client::RequestContext,
     hybrid_clock,
     ids::Lsn,
-    log_holds::{LogHold, LogStatus, SLOT_PREFIX},
+    log_holds::{CHANGES_ONLY_SUFFIX, LogHold, LogStatus, SLOT_PREFIX},
     published::SINCE,
     value::counter::format_lsn,
 };
@@ -181,6 +181,8 @@ pub struct NewSlot {
     pub plugin: String,
     pub database: Oid,
     pub is_temporary: bool,
+    /// If false, shards stamp only row changes for the slot, and its snapshot must not be read.
+    pub needs_snapshot: bool,
     /// The log that the slot may retain on each shard.
     pub bytes_max: u64,
 }
@@ -198,7 +200,7 @@ impl Slot {
     /// Creates a slot, and returns the snapshot that shows exactly the changes before it.
     pub async fn create(
         store: &Arc<CatalogStore>,
-        NewSlot { name, plugin, database, is_temporary, bytes_max }: NewSlot,
+        NewSlot { name, plugin, database, is_temporary, needs_snapshot, bytes_max }: NewSlot,
         process_id: i32,
         context: &RequestContext,
     ) -> Result<(Slot, SlotSnapshot), PgError> {
@@ -216,7 +218,8 @@ impl Slot {
             return Err(PgError::new(SqlState::CONFIGURATION_LIMIT_EXCEEDED, message)
                 .with_hint(format!("Drop a slot. A cluster can have {SLOTS_MAX}.")));
         }
-        let hold = format!("{SLOT_PREFIX}{name}:{:016x}", rand::random::<u64>());
+        let suffix = if needs_snapshot { "" } else { CHANGES_ONLY_SUFFIX };
+        let hold = format!("{SLOT_PREFIX}{name}:{:016x}{suffix}", rand::random::<u64>());
         let record = Record {
             name: name.clone(),
             plugin,

@@ -75,6 +75,7 @@ pub(super) async fn create_slot(
         plugin: plugin.to_owned(),
         database: session.database,
         is_temporary,
+        needs_snapshot: true,
         bytes_max: session.settings.slot_bytes_max(),
     };
     let context = RequestContext {

@@ -15,11 +15,12 @@ use crate::{
 };
 
 impl Sequencer {
-    /// Logs one stamp for the requests that have arrived together, if the log has a consumer.
-    pub(super) fn stamp(&mut self, group: &mut Group) {
-        if !std::mem::replace(&mut group.is_stamped, true)
-            && (group.changes_holds || self.core.log_holds.any_valid())
+    /// Logs one stamp for the requests that have arrived together, if a consumer needs it for the
+    /// next entry.
+    pub(super) fn stamp(&mut self, group: &mut Group, has_changes: bool) {
+        if !group.is_stamped && (group.changes_holds || self.core.log_holds.need_stamp(has_changes))
         {
+            group.is_stamped = true;
             self.push_entry(group, stamps::entry());
         }
     }

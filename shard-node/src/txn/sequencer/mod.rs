@@ -123,7 +123,7 @@ struct Group {
     queue: Option<Head>,
     /// The rekeys after its commits, if they add any.
     rekeys: Option<SeenRekeys>,
-    /// True if the requests that are being taken have a stamp, or need none.
+    /// True if the requests that are being taken have a stamp.
     is_stamped: bool,
     /// True if the published holds do not decide whether the group needs stamps.
     changes_holds: bool,
@@ -243,7 +243,7 @@ impl Sequencer {
                     let _ = reply.send(Err(ShardError::NotLeader { shard: self.core.id }));
                     return;
                 }
-                self.open(group);
+                self.open(group, false);
                 if group.to_apply.is_empty() {
                     // A separate entry: a replica that has it has all earlier entries.
                     self.push(group, OpWriter::batch(&[]).finish());
@@ -328,7 +328,7 @@ impl Sequencer {
         }
         let (n_bytes, definitions) = txn.writes.read().changes().summary();
         let header = self.header(n_bytes, &definitions)?;
-        self.open(group);
+        self.open(group, n_bytes > 0);
         let linked = std::mem::take(&mut self.linked);
         let entry = CommitEntry::new(&linked, &left, others, header.clone());
         let logged = self.log_writes(group, &entry, txn);
@@ -401,7 +401,7 @@ impl Sequencer {
         txn: &Txn,
     ) -> Result<LogIndex, ShardError> {
         if let Some(record) = entry.of_staged() {
-            return Ok(self.push(group, record));
+            return Ok(self.push_entry(group, record));
         }
         let mut rows = CommitRows::new(txn).map_err(|error| self.core.storage_error(error))?;
         let mut ops = OpWriter::default();
@@ -415,7 +415,7 @@ impl Sequencer {
         writer.append(&changes);
         writer.append(&ops);
         entry.end(&mut writer);
-        Ok(self.push(group, writer.finish()))
+        Ok(self.push_entry(group, writer.finish()))
     }
 
     /// Logs a write set that is not staged in one pass: the chunks go straight to the log, and the
@@ -450,7 +450,7 @@ impl Sequencer {
             self.append_chunk(writer)?;
             n_chunks += 1;
         }
-        Ok(self.push(group, entry::commit(id, n_chunks, &rows.deltas())))
+        Ok(self.push_entry(group, entry::commit(id, n_chunks, &rows.deltas())))
     }
 
     /// Checks that a move step starts at the move's current position, which fails if it was already
@@ -604,6 +604,7 @@ impl Sequencer {
                 return;
             }
         };
+        self.open(group, !event.is_empty());
         let mut writer = OpWriter::batch(&[]);
         writer.push_changes(&event);
         for op in header.iter().chain(&ops) {
@@ -612,7 +613,7 @@ impl Sequencer {
                 group.kv.push((op.key.clone(), op.value.clone()));
             }
         }
-        let index = self.push(group, writer.finish());
+        let index = self.push_entry(group, writer.finish());
         self.headers.iter_mut().for_each(|it| it.logged(event.len() as u64, &header, index));
         group.answers.push(Answer::Write { index, reply });
     }
@@ -643,10 +644,10 @@ impl Sequencer {
         group.answers.push(Answer::Write { index, reply });
     }
 
-    /// Logs the entries that must precede a change.
-    fn open(&mut self, group: &mut Group) {
+    /// Logs the entries that must precede an entry with or without row changes.
+    fn open(&mut self, group: &mut Group, has_changes: bool) {
         self.open_incarnation(group);
-        self.stamp(group);
+        self.stamp(group, has_changes);
     }
 
     /// Logs the start of a new leader incarnation, once. It keeps the previous stamp, so a restore
@@ -666,7 +667,7 @@ impl Sequencer {
     }
 
     fn push(&mut self, group: &mut Group, payload: Bytes) -> LogIndex {
-        self.open(group);
+        self.open(group, false);
         self.push_entry(group, payload)
     }
 

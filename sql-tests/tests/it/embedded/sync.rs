@@ -105,6 +105,8 @@ struct Cost {
     requests: BTreeMap<&'static str, u64>,
     /// The size of each log entry, besides a leader's first entry and those of a log hold.
     logged: Vec<usize>,
+    /// The stamps that a commit directly follows. Those of heartbeats are not counted.
+    n_stamps: usize,
     stored_bytes: i64,
 }
 
@@ -116,10 +118,9 @@ async fn stored_bytes(shard: &Shard) -> Result<i64> {
     Ok(n_bytes)
 }
 
-/// Returns the cost of a statement, and the number of stamps that the shards have logged meanwhile.
-async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<(Cost, usize)> {
+async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<Cost> {
     let (shards, faults) = (&database.shards[1..], &database.faults);
-    let (mut cost, mut cursors, mut n_stamps) = (Cost::default(), Vec::new(), 0);
+    let (mut cost, mut cursors) = (Cost::default(), Vec::new());
     for shard in shards {
         cursors.push(shard.log_status().await?.cursor());
         cost.stored_bytes -= stored_bytes(shard).await?;
@@ -135,28 +136,30 @@ async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<
     cost.requests.insert("lock", faults.locks() - n_locks);
     for (shard, mut after) in shards.iter().zip(cursors) {
         cost.stored_bytes += stored_bytes(shard).await?;
-        let last = shard.log_status().await?.cursor();
+        let (last, mut follows_stamp) = (shard.log_status().await?.cursor(), false);
         while after.after < last.after {
             let read = shard.read_held(after, last).await?.context("the log is purged")?;
             for payload in read.entries.iter().map(|it| &it.payload) {
                 let has_key = |key: &[u8]| payload.windows(key.len()).any(|it| it == key);
-                if stamp_of(payload).is_some() {
-                    n_stamps += 1;
-                } else if payload.len() > HEARTBEAT_BYTES
+                let is_stamp = stamp_of(payload).is_some();
+                if !is_stamp
+                    && payload.len() > HEARTBEAT_BYTES
                     && !has_key(b"hold/slot:")
                     && !has_key(b"opening/")
                 {
                     cost.logged.push(payload.len());
+                    cost.n_stamps += usize::from(follows_stamp);
                 }
+                follows_stamp = is_stamp;
             }
             after = read.next;
         }
     }
-    Ok((cost, n_stamps))
+    Ok(cost)
 }
 
-/// Returns the costs of writes to the tables `synced`, `sharded` and `home`, and the stamps.
-fn costs(is_published: bool, has_device: bool) -> Result<([Vec<Cost>; 3], usize)> {
+/// Returns the costs of writes to the tables `synced`, `sharded` and `home`.
+fn costs(is_published: bool, has_device: bool) -> Result<[Vec<Cost>; 3]> {
     let (database, runtime) = (Database::start(3)?, runtime()?);
     let mut client = database.connect()?;
     let tables = [("synced", "hash(id)"), ("sharded", "hash(id)"), ("home", "none")];
@@ -176,7 +179,7 @@ fn costs(is_published: bool, has_device: bool) -> Result<([Vec<Cost>; 3], usize)
         let cursor = call(&mut client, "sync_pull", pull.clone())?["changes"]["cursor"].take();
         pull["wants"]["changes"]["cursor"] = cursor;
     }
-    let (mut costs, mut n_stamps) = (<[Vec<Cost>; 3]>::default(), 0);
+    let mut costs = <[Vec<Cost>; 3]>::default();
     for ((table, _), costs) in tables.iter().zip(&mut costs) {
         // Each writes one shard. Participant records are removed in the background.
         for sql in [
@@ -189,10 +192,9 @@ fn costs(is_published: bool, has_device: bool) -> Result<([Vec<Cost>; 3], usize)
             "DELETE FROM $t WHERE id = 2",
         ] {
             let sql = sql.replace("$t", table);
-            let (cost, n) = runtime.block_on(measure(&database, &mut client, &sql))?;
+            let cost = runtime.block_on(measure(&database, &mut client, &sql))?;
             ensure!(cost.logged.len() == 1 && cost.requests["commit"] > 0, "{sql}: {cost:?}");
             costs.push(cost);
-            n_stamps += n;
         }
     }
     if has_device {
@@ -200,20 +202,19 @@ fn costs(is_published: bool, has_device: bool) -> Result<([Vec<Cost>; 3], usize)
         let changes = call(&mut client, "sync_pull", pull)?["changes"].take();
         ensure!(changes["tables"][0]["rows"] == json!([["1", "2", "longer"]]), "{changes}");
     }
-    Ok((costs, n_stamps))
+    Ok(costs)
 }
 
 #[test]
 fn tables_without_sync_cost_the_same_requests_and_bytes() -> Result<()> {
-    let ([unpublished, others @ ..], _) = costs(false, false)?;
+    let [unpublished, others @ ..] = costs(false, false)?;
     for has_device in [false, true] {
-        let ([synced, found @ ..], n_stamps) = costs(true, has_device)?;
+        let [synced, found @ ..] = costs(true, has_device)?;
         assert_eq!(found, others, "with a device: {has_device}");
         // The counts can show a cost.
         assert!(synced[0].stored_bytes > unpublished[0].stored_bytes, "{synced:?}");
         assert!(synced[0].logged > unpublished[0].logged, "{synced:?}");
-        // The slot of the devices is a log hold, which stamps all commits (docs/adr/0054).
-        assert_eq!(n_stamps > 0, has_device);
+        assert!(synced.iter().all(|it| it.n_stamps == usize::from(has_device)), "{synced:?}");
     }
     Ok(())
 }

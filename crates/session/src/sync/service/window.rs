@@ -106,6 +106,7 @@ impl Window {
             plugin: "sync".to_owned(),
             database: *database,
             is_temporary: true,
+            needs_snapshot: false,
             bytes_max: own.session.settings.slot_bytes_max(),
         };
         let context =
