@@ -59,8 +59,7 @@ jobs:
           node-version: 20
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update -qq && apt-get install -y -qq python3-dev python3-venv
-      - if: matrix.job == 'faults'
-        uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/programs
       - run: .ci/nightly --no-skips --job ${{ matrix.job }}
       - if: failure()
