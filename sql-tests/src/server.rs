@@ -212,10 +212,24 @@ fn find() -> Result<PathBuf> {
     Ok(path)
 }
 
-/// Builds the gateway with the cargo that runs the tests.
+/// Returns a command for the cargo that runs this program.
+///
+/// That cargo has set variables that describe this package. Build scripts such as ring's watch
+/// them, so a build that inherits them would compile DataFusion again.
+pub fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    for (name, _) in std::env::vars_os() {
+        let starts = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        if ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"].iter().any(starts) {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Builds the gateway.
 pub fn build(release: bool) -> Result<()> {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let mut command = cargo();
     command.args(["build", "-q", "-p", "cortex-gateway"]);
     if release {
         command.arg("--release");

@@ -118,7 +118,7 @@ pub fn compare_cpu(
 pub fn of_internals(name: &str) -> Result<()> {
     let features =
         ["gateway", "shard-node", "shard-rpc"].map(|it| format!("cortex-{it}/benchmarks"));
-    let status = Command::new(env!("CARGO"))
+    let status = server::cargo()
         .args(["test", "--workspace", "--locked", "--release", "--lib", "--features"])
         .arg(features.join(","))
         .args(["--", "--nocapture", "--test-threads=1", &format!("benchmark_{name}")])

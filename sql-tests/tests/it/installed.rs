@@ -179,7 +179,7 @@ fn cargo_installs_the_program() -> Result<()> {
     let folder = root.join("gateway").display().to_string();
     for from in [&["--path", &folder][..], &["--git", &url, "cortex-gateway"]] {
         let empty = tempfile::tempdir()?;
-        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        let mut cargo = cortex_sql_tests::server::cargo();
         cargo.current_dir(empty.path()).args(["install", "--locked", "--profile", &profile()]);
         // Reuse the artifacts already compiled in this directory.
         let target = std::env::var_os("CARGO_TARGET_DIR");

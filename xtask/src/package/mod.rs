@@ -10,10 +10,10 @@ mod wheel;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use anyhow::{Context, Result, ensure};
+use cortex_sql_tests::server;
 use flate2::{Compression, write::GzEncoder};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -65,8 +65,7 @@ pub fn make(options: &Options) -> Result<()> {
 /// library is recompiled.
 fn build(profile: &str, sysroot: Option<&Path>) -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let mut command = server::cargo();
     command.args(["rustc", "--locked", "--package", "cortex-gateway", "--bin", "cortexdb"]);
     command.args(["--profile", profile, "--"]);
     if let Some(sysroot) = sysroot {
