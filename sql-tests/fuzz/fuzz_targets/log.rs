@@ -7,6 +7,9 @@
 #[allow(dead_code, unused_imports, reason = "the shard uses the rest")]
 #[path = "../../../shard-node/src/log/mod.rs"]
 mod log;
+#[allow(dead_code, reason = "the shard uses the rest")]
+#[path = "../../../shard-node/src/release.rs"]
+mod release;
 
 use cortex_shard_api::ids::{LogIndex, Term};
 use log::{Entry, LogOptions, Prefill, SegmentedLog, ShardLog, crash_files::CrashDisk};
