@@ -28,12 +28,13 @@ fn default_lease_lasts_ten_seconds_despite_a_later_setting() -> Result<()> {
     let mut created = ClusterServer::start(1, 0)?;
     created.stop_all()?;
     let prefix = ["env", "CORTEX_LEASE_SECONDS=5"].map(String::from);
+    // A lease runs from its last renewal, which can be the gateway's start.
+    let since = Instant::now();
     let mut cluster = ClusterServer::start_with(ClusterOptions {
         directory: Some(created.directory().to_owned()),
         host: Box::new(move |_| Host { prefix: prefix.to_vec(), ..Host::loopback() }),
         ..ClusterOptions::new(1, 2)?
     })?;
-    let since = Instant::now();
     let mut holder = cluster.connect(1)?;
     holder.simple("SELECT pg_advisory_lock(1)")?;
     cluster.kill(Node::Gateway(1))?;
