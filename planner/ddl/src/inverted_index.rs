@@ -232,9 +232,9 @@ pub(crate) fn method(name: &str, options: &[(String, String)]) -> Result<IndexMe
             .with_hint("Add WITH (text_config = 'english').")
     })?;
     let config = Config::named(&config.to_lowercase()).ok_or_else(|| {
-        let message = format!("text search configuration \"{config}\" does not exist");
+        let message = format!("built-in text search configuration \"{config}\" does not exist");
         PlanError::new(PlanErrorKind::UndefinedObject, message)
-            .with_hint("Choose a built-in configuration from pg_ts_config.")
+            .with_hint("A BM25 index needs a configuration of pg_catalog. See pg_ts_config.")
     })?;
     let [k1, b] = [k1, b].map(|it: f64| (it * Bm25Spec::UNIT).round() as u32);
     Ok(IndexMethod::Bm25(Bm25Spec { config: config.oid, k1, b }))

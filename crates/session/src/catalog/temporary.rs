@@ -482,10 +482,7 @@ impl Objects {
     /// Fails if a permanent object would be left broken when the session ends.
     fn refuse_dependents(&self, shared: &Catalog, schema: Oid) -> Result<(), PgError> {
         if shared.types.values().any(|ty| ty.schema == schema) {
-            return Err(PgError::unsupported(
-                "temporary types are not supported",
-                "Create the type in a permanent schema.",
-            ));
+            return Err(temporary_type());
         }
         for view in shared.views.values() {
             if !view.depends_on.iter().any(|oid| self.contains(*oid)) {
@@ -666,4 +663,22 @@ fn names_of(command: &DdlCommand) -> Vec<&QualifiedName> {
         } => vec![name],
         _ => Vec::new(),
     }
+}
+
+/// Rejects a new type in `pg_temp`, also before the session has created that schema.
+pub(crate) fn refuse_type(command: &DdlCommand) -> Result<(), PgError> {
+    let name = match command {
+        DdlCommand::CreateEnum { name, .. } | DdlCommand::CreateComposite { name, .. } => name,
+        DdlCommand::CreateRange(it) => &it.name,
+        DdlCommand::CreateDomain(it) => &it.name,
+        _ => return Ok(()),
+    };
+    if name.schema.as_deref() == Some(TEMPORARY_SCHEMA) { Err(temporary_type()) } else { Ok(()) }
+}
+
+fn temporary_type() -> PgError {
+    PgError::unsupported(
+        "temporary types are not supported",
+        "Create the type in a permanent schema.",
+    )
 }

@@ -168,6 +168,7 @@ async fn run_ddl(
     if matches!(command, DdlCommand::Publication(_)) {
         Box::pin(publications::lock_tables(session, command)).await?;
     }
+    crate::catalog::temporary::refuse_type(command)?;
     let completed = match with_query_columns(&session.environment(), command, sql, lent.as_ref())? {
         Some(completed) => Some(completed),
         None => with_good_default(&session.environment(), command)?,
