@@ -702,7 +702,8 @@ impl MetaClient for MetaSession {
             }
             if !record.followers.is_empty() {
                 return Err(refused(format!(
-                    "shard {shard} has followers: run cortex.remove_replica({shard}, node) first"
+                    "shard {shard} has followers: run cortex.remove_replica({shard}, node) first, \
+                     or cortex.remove_shard({shard}, force => true)"
                 )));
             }
             record.is_removed = true;

@@ -76,8 +76,12 @@ pub(super) async fn add_replica(
     check_has_processes(&members)?;
     check_shard(&members, shard)?;
     if shard == ShardId::META {
-        return Err(not_now("only meta processes hold the meta shard".to_owned())
-            .with_hint("Start another meta process: cortexdb meta --join META."));
+        return Err(match cluster.topology() {
+            Some(_) => not_now("the nodes place the replicas of the meta shard".to_owned())
+                .with_hint("Start another node, and call cortex.rebalance_start()."),
+            None => not_now("only meta processes hold the meta shard".to_owned())
+                .with_hint("Start another meta process: cortexdb meta --join META."),
+        });
     }
     let node = match arguments.maybe_node(1)? {
         Some(node) => node,

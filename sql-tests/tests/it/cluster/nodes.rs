@@ -133,6 +133,8 @@ fn init_needs_all_nodes_can_be_repeated_and_succeeds_once() -> Result<()> {
         is_rejected(nodes, "f", &from_f(""), "is already initialized")?;
         nodes.run("b", &format!("{INIT} --if-not-exists"))?;
 
+        let refused = client.simple("SELECT cortex.add_replica(0)").err();
+        ensure!(format!("{refused:?}").contains("the nodes place the replicas"), "{refused:?}");
         fails(&mut client, "SELECT cortex.decommission('x')", "42704")?;
         fails(&mut client, "SELECT cortex.decommission('a')", "55000")?;
         let twin = nodes.node_line.replace("--name $HOST", "--name a");
