@@ -138,7 +138,9 @@ pub async fn switchover_during_slow_stage() -> Result<()> {
     let [mut client, mut operator] = clients();
     let (slow, gateway) = (leader_of(ShardId(2))?, client.gateway);
     sleep(3 * SETTLE).await;
-    for sql in ["BEGIN", "UPDATE probes SET n = -1", "NOTIFY probed"] {
+    // The shard of the last write carries the notification.
+    let on_home = "UPDATE counters SET n = n WHERE id = 1";
+    for sql in ["BEGIN", "UPDATE probes SET n = -1", on_home, "NOTIFY probed"] {
         client.run(sql).await?;
     }
     let operate = async {
