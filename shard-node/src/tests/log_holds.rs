@@ -1,5 +1,7 @@
 //! Tests the retention of the log for a consumer, and the replay of that log.
 
+use std::time::Duration;
+
 use cortex_shard_api::{
     LogIndex,
     client::{RequestContext, ShardClient},
@@ -58,6 +60,21 @@ async fn hold_for_changes_stamps_no_other_commit() -> Outcome {
     hold(shard, u64::MAX).await?;
     add(shard, 1..2).await?;
     assert_eq!(n_stamps().await?, 3, "another hold needs all stamps");
+    Ok(())
+}
+
+#[tokio::test]
+async fn waiting_heartbeats_share_one_group() -> Outcome {
+    let [leader, _] = pair().await?;
+    let shard = &*leader.shard;
+    hold(shard, u64::MAX).await?;
+    let before = shard.delay_commits(Duration::from_millis(500)).await?;
+    let cause = hybrid_clock::tick();
+    let heartbeat = || shard.change_log(LogChange::Heartbeat);
+    tokio::try_join!(heartbeat(), heartbeat(), heartbeat())?;
+    let entries = read(shard, before).await?.expect("the log");
+    let stamps = Vec::from_iter(entries.iter().filter_map(|it| stamp_of(&it.payload)));
+    assert!(stamps.len() == 1 && stamps[0] > cause, "{stamps:?}");
     Ok(())
 }
 

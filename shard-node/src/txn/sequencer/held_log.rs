@@ -18,7 +18,7 @@ impl Sequencer {
     /// Logs one stamp for the requests that have arrived together, if a consumer needs it for the
     /// next entry.
     pub(super) fn stamp(&mut self, group: &mut Group, has_changes: bool) {
-        if !group.is_stamped && (group.changes_holds || self.core.log_holds.need_stamp(has_changes))
+        if !group.is_stamped && (group.needs_stamps || self.core.log_holds.need_stamp(has_changes))
         {
             group.is_stamped = true;
             self.push_entry(group, stamps::entry());
@@ -41,6 +41,22 @@ impl Sequencer {
         headers.ops(core, held, n_bytes, definitions).map_err(|error| core.storage_error(error))
     }
 
+    /// Joins the group, so that commits do not wait for a separate write to the disk and the replicas.
+    pub(super) fn take_heartbeat(
+        &mut self,
+        group: &mut Group,
+        tenure: u64,
+        reply: Reply<LogIndex>,
+    ) {
+        if let Err(error) = self.core.check_tenure(tenure) {
+            let _ = reply.send(Err(error));
+            return;
+        }
+        let before = std::mem::replace(&mut group.needs_stamps, true);
+        self.take_payload(group, OpWriter::batch(&[]).finish(), reply);
+        group.needs_stamps = before;
+    }
+
     /// Runs between groups, so the published state has all holds and stages.
     pub(super) async fn change_log(
         &mut self,
@@ -51,7 +67,7 @@ impl Sequencer {
         let status = self.core.check_tenure(tenure).and_then(|()| self.core.log_status());
         match status.and_then(|status| log_holds::ops_of(change, &status)) {
             Ok(ops) => {
-                let mut group = Group { changes_holds: true, ..Group::default() };
+                let mut group = Group { needs_stamps: true, ..Group::default() };
                 let mut writer = OpWriter::batch(&[]);
                 ops.iter().for_each(|op| writer.put(op));
                 self.take_payload(&mut group, writer.finish(), reply);

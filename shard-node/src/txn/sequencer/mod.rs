@@ -15,6 +15,7 @@ use cortex_shard_api::{
     LogIndex, MoveId, ShardError,
     changes::CATALOG_EVENT_KEY,
     ids::{Lsn, Term},
+    log_holds::LogChange,
     moves::TableRanges,
     replica::{Place, ReplicaRole},
 };
@@ -125,8 +126,8 @@ struct Group {
     rekeys: Option<SeenRekeys>,
     /// True if the requests that are being taken have a stamp.
     is_stamped: bool,
-    /// True if the published holds do not decide whether the group needs stamps.
-    changes_holds: bool,
+    /// True if the group needs stamps whatever the published holds are.
+    needs_stamps: bool,
     /// Requests that run after the group.
     afterwards: Vec<Request>,
 }
@@ -268,6 +269,9 @@ impl Sequencer {
             }
             Request::Dropped { storage, reply } => {
                 self.take_payload(group, entry::dropped(storage), reply);
+            }
+            Request::ChangeLog { tenure, change: LogChange::Heartbeat, reply } => {
+                self.take_heartbeat(group, tenure, reply);
             }
             other @ (Request::Stop
             | Request::ChangeLog { .. }
@@ -660,7 +664,7 @@ impl Sequencer {
             self.takeover.drain(..).for_each(|op| writer.put(&op));
             if let Some(hold) = log_holds::provisional(self.core.id).filter(|_| self.next.0 == 1) {
                 writer.put(&hold);
-                group.changes_holds = true;
+                group.needs_stamps = true;
             }
             self.push_entry(group, writer.finish());
         }
