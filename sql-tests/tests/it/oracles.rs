@@ -38,7 +38,10 @@ fn a_condition_divides_rows_without_losing_or_doubling_any() -> Result<()> {
                 (Err(error), _) | (_, Err(error)) if is_ours(&error) => {
                     contradictions.push(format!("condition {n}: {error}\n  {whole}\n  {parts}"));
                 }
-                (Err(_), _) | (_, Err(_)) => n_failed += 1,
+                (Err(error), _) | (_, Err(error)) => {
+                    println!("condition {n}: {error}");
+                    n_failed += 1;
+                }
                 (Ok(whole_rows), Ok(parts_rows)) => contradictions.push(format!(
                     "condition {n}: {} rows against {}\n  {whole}\n  {parts}",
                     whole_rows.len(),
@@ -80,7 +83,7 @@ fn prepare(client: &mut Client, generator: &mut Generator) -> Result<()> {
 
 /// Returns true for an error that no statement should cause.
 fn is_ours(error: &ClientError) -> bool {
-    !matches!(error, ClientError::Db(error) if !error.code.starts_with("XX"))
+    !matches!(error, ClientError::Db(error) if !error.code.starts_with("XX") && error.code != "42601")
 }
 
 /// The rows as text, sorted.
@@ -102,9 +105,7 @@ fn thirds(of: &Divided, items: &str) -> String {
 }
 
 fn partitioned(of: &Divided) -> (String, String) {
-    let named: Vec<String> =
-        of.items.iter().enumerate().map(|(n, item)| format!("({item}) AS i{n}")).collect();
-    let items = named.join(", ");
+    let items = of.items.join(", ");
     (format!("SELECT {items} FROM {}", of.from), thirds(of, &items))
 }
 
