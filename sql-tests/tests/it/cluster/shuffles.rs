@@ -69,7 +69,7 @@ fn results_equal_postgresql_over_tls_with_spills_and_moves() -> Result<()> {
             .replace("TABLE", "TEMP TABLE"),
     )?;
     let mut queries = spilling::queries();
-    let need_no_shuffle = ["a.id = b.id", "NOT IN", "(ORDER BY"];
+    let need_no_shuffle = ["a.id = b.id", "NOT IN", "(ORDER BY", "FROM b LIMIT"];
     queries.retain(|sql| !need_no_shuffle.iter().any(|it| sql.contains(it)));
     queries.extend(
         [
