@@ -224,7 +224,8 @@ async fn children_of_uncommitted_reference_row() -> Result<()> {
     sleep(SETTLE).await;
 
     let children = read(&mut reader, "SELECT id FROM children").await?;
-    let parents = read(&mut reader, "SELECT id FROM parents").await?;
+    // The lock selects the primary copy. The copy of the other shard may keep the lost row.
+    let parents = read(&mut reader, "SELECT id FROM parents FOR SHARE").await?;
     ensure!(children.is_empty() || parents == [1], "{DAMAGE}: rows {children:?} have no parent");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The `scripts` whose faults strike between the commits of two logs (docs/adr/0038).
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 use anyhow::{Result, ensure};
 use cortex_shard_api::ShardId;
@@ -100,7 +100,8 @@ pub async fn planned_operations_under_commits() -> Result<()> {
 
 /// The followers lag briefly during a table rewrite, and the leader is lost right after it.
 pub async fn rewrite_before_promotion() -> Result<()> {
-    let mut client = lag_without_raft().await?;
+    // The lag must outlast the rewrite, which takes up to 800 ms.
+    let mut client = lag_without_raft(millis(2000)).await?;
     client.run("ALTER TABLE counters ALTER n TYPE bigint").await?;
     fail_over(&mut client).await?;
     let rows = read(&mut client, "SELECT id FROM counters").await?;
@@ -112,7 +113,7 @@ pub async fn rewrite_before_promotion() -> Result<()> {
 pub async fn sequence_before_promotion() -> Result<()> {
     const NEXT: &str = "nextval('fresh')";
     Client::of_any_gateway("setup").run("CREATE SEQUENCE fresh").await?;
-    let mut client = lag_without_raft().await?;
+    let mut client = lag_without_raft(millis(700)).await?;
     let first = integers(&client.call(NEXT, "int8").await?, 0);
     fail_over(&mut client).await?;
     let second = integers(&client.call(NEXT, "int8").await?, 0);
@@ -120,10 +121,10 @@ pub async fn sequence_before_promotion() -> Result<()> {
     Ok(())
 }
 
-async fn lag_without_raft() -> Result<Client> {
+async fn lag_without_raft(time: Duration) -> Result<Client> {
     let [mut client, _] = clients();
     promotions::end_raft(&mut client).await?;
-    faults::cut_replica(leader_of(HOME)?, HOME, millis(700));
+    faults::cut_replica(leader_of(HOME)?, HOME, time);
     Ok(client)
 }
 
