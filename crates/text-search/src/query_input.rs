@@ -101,6 +101,13 @@ fn is_operator(c: char) -> bool {
     "!&|()<".contains(c)
 }
 
+/// A construct whose last operand has not ended.
+enum Open {
+    Not,
+    Parenthesis,
+    Binary(Part, Operator),
+}
+
 struct Reader<'a> {
     text: &'a str,
     rest: &'a str,
@@ -118,16 +125,35 @@ impl Reader<'_> {
         self.rest.strip_prefix(symbol).map(|rest| self.rest = rest).is_some()
     }
 
-    /// Reads operands that are joined by operators of at least this priority.
-    fn expression(&mut self, priority: u8, depth: usize) -> Result<Part> {
-        let mut part = self.operand(depth)?;
+    /// Reads operands and their operators. It does not recurse, because the text of a valid query
+    /// can nest twice as deeply as the query.
+    fn expression(&mut self) -> Result<Part> {
+        let mut open = Vec::new();
         loop {
-            let before = self.rest;
-            let Some(operator) = self.operator()?.filter(|it| it.priority() >= priority) else {
-                self.rest = before;
-                return Ok(part);
-            };
-            part = part.join(operator, self.expression(operator.priority() + 1, depth + 1)?)?;
+            let mut part = self.operand(&mut open)?;
+            let mut next = self.operator()?;
+            loop {
+                match open.pop() {
+                    Some(Open::Not) => part = part.negated()?,
+                    Some(Open::Binary(left, operator))
+                        if next.is_none_or(|it| it.priority() <= operator.priority()) =>
+                    {
+                        part = left.join(operator, part)?;
+                    }
+                    Some(Open::Parenthesis) if next.is_none() => {
+                        if !self.eat(')') {
+                            return Err(self.malformed());
+                        }
+                        next = self.operator()?;
+                    }
+                    other => {
+                        open.extend(other);
+                        break;
+                    }
+                }
+            }
+            let Some(operator) = next else { return Ok(part) };
+            open.push(Open::Binary(part, operator));
         }
     }
 
@@ -151,16 +177,19 @@ impl Reader<'_> {
         .map(Some)
     }
 
-    fn operand(&mut self, depth: usize) -> Result<Part> {
-        if depth > DEPTH_MAX {
-            return Err(too_deep());
-        } else if self.eat('!') {
-            return self.operand(depth + 1)?.negated();
-        } else if self.eat('(') {
-            let part = self.expression(0, depth + 1)?;
-            return if self.eat(')') { Ok(part) } else { Err(self.malformed()) };
+    /// Reads up to the end of the next term.
+    fn operand(&mut self, open: &mut Vec<Open>) -> Result<Part> {
+        // The text of a valid query has at most one pair of parentheses for each operator.
+        while open.len() <= 2 * DEPTH_MAX {
+            if self.eat('!') {
+                open.push(Open::Not);
+            } else if self.eat('(') {
+                open.push(Open::Parenthesis);
+            } else {
+                return self.term();
+            }
         }
-        self.term()
+        Err(too_deep())
     }
 
     fn term(&mut self) -> Result<Part> {
@@ -189,7 +218,7 @@ fn with_operators(text: &str, config: Option<Configuration<'_>>) -> Result<Part>
     if reader.rest.is_empty() {
         return Ok(Part::default());
     }
-    let part = reader.expression(0, 0)?;
+    let part = reader.expression()?;
     if reader.rest.chars().all(is_space) { Ok(part) } else { Err(reader.malformed()) }
 }
 

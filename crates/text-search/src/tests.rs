@@ -24,9 +24,11 @@ fn deep_queries_are_rejected_without_exhausting_the_stack() {
 
 #[test]
 fn the_deepest_query_is_printed_and_matched() -> crate::Result<()> {
-    let query = Query::parse(&("a <0> ".repeat(999) + "a"))?;
-    assert_eq!(Query::parse(&query.to_string())?, query);
-    assert!(query.matches(&Vector::parse("a:1")?));
+    for text in ["a <0> ".repeat(999) + "a", "a <0> (".repeat(999) + "a" + &")".repeat(999)] {
+        let query = Query::parse(&text)?;
+        assert_eq!(Query::parse(&query.to_string())?, query);
+        assert!(query.matches(&Vector::parse("a:1")?));
+    }
     Ok(())
 }
 

@@ -12,6 +12,8 @@ use crate::{
 
 /// The limit on nested operators and chained accessors, which printing and evaluation recurse into.
 const DEPTH_MAX: usize = 200;
+/// The limit on the parser's recursion. The canonical text adds parentheses, and must be readable.
+const NESTING_MAX: usize = 2 * DEPTH_MAX + 1;
 const METHODS: [&str; 8] =
     ["abs", "ceiling", "datetime", "double", "floor", "keyvalue", "size", "type"];
 const OPERATORS: [&str; 13] =
@@ -19,9 +21,13 @@ const OPERATORS: [&str; 13] =
 
 type Parsed<T> = Result<T, ValueError>;
 
+#[derive(Default)]
 struct Parser {
     /// The remaining tokens, the next one last.
     tokens: Vec<Token>,
+    /// The number of operands that have begun and not ended.
+    nesting: usize,
+    /// The depth of the expression that was read last.
     depth: usize,
     is_in_filter: bool,
     is_in_subscript: bool,
@@ -29,8 +35,7 @@ struct Parser {
 
 /// Reads a path.
 pub fn parse(text: &str) -> Parsed<Path> {
-    let mut parser =
-        Parser { tokens: tokens(text)?, depth: 0, is_in_filter: false, is_in_subscript: false };
+    let mut parser = Parser { tokens: tokens(text)?, ..Parser::default() };
     if parser.tokens.is_empty() {
         return Err(ValueError::invalid_text("jsonpath", text));
     }
@@ -38,6 +43,11 @@ pub fn parse(text: &str) -> Parsed<Path> {
     let is_strict = !parser.eat("lax") && parser.eat("strict");
     let expr = parser.expression(0)?;
     if parser.tokens.is_empty() { Ok(Path { is_strict, expr }) } else { Err(parser.unexpected()) }
+}
+
+fn too_deep() -> ValueError {
+    let message = format!("jsonpath has more than {DEPTH_MAX} nested or chained operations");
+    ValueError::new(ValueErrorKind::LimitExceeded, message)
 }
 
 impl Parser {
@@ -81,15 +91,10 @@ impl Parser {
         self.take(|token| if let Token::String(text) = token { Some(text.clone()) } else { None })
     }
 
-    fn descend(&mut self) -> Parsed<()> {
-        self.depth += 1;
-        match self.depth {
-            0..=DEPTH_MAX => Ok(()),
-            _ => Err(ValueError::new(
-                ValueErrorKind::LimitExceeded,
-                format!("jsonpath has more than {DEPTH_MAX} nested or chained operations"),
-            )),
-        }
+    /// Counts an operation on the last expression. Its earlier operands give it the depth `least`.
+    fn count_operation(&mut self, least: usize) -> Parsed<()> {
+        self.depth = least.max(self.depth + 1);
+        if self.depth > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
     }
 
     fn of_kind(&self, expr: Expr, is_predicate: bool) -> Parsed<Box<Expr>> {
@@ -105,9 +110,11 @@ impl Parser {
 
     /// Reads operands that are joined by operators of at least this priority.
     fn expression(&mut self, lowest: u8) -> Parsed<Expr> {
-        let outer = self.depth;
-        let mut left = self.signed()?;
+        let mut left = self.operand()?;
         loop {
+            // Only a chain of one priority, or parentheses, can make the left side arbitrarily deep.
+            let (left_depth, left_priority) = (self.depth, left.priority());
+            self.depth = 1;
             left = if let Some(operator) =
                 OPERATORS.into_iter().find(|it| priority_of(it) >= lowest && self.is_at(it))
             {
@@ -129,10 +136,11 @@ impl Parser {
             } else if lowest <= COMPARISON && self.eat("like_regex") {
                 Expr::Like(self.of_kind(left, false)?, self.string()?, self.flags()?)
             } else {
-                self.depth = outer;
+                self.depth = left_depth;
                 return Ok(left);
             };
-            self.descend()?;
+            let is_chained = matches!(left, Expr::Binary(..)) && left_priority <= left.priority();
+            self.count_operation(left_depth + usize::from(is_chained))?;
         }
     }
 
@@ -156,49 +164,70 @@ impl Parser {
         Ok("ismxq".chars().filter(|it| flags.contains(*it)).collect())
     }
 
+    fn operand(&mut self) -> Parsed<Expr> {
+        if self.nesting == NESTING_MAX {
+            return Err(too_deep());
+        }
+        self.nesting += 1;
+        self.signed().inspect(|_| self.nesting -= 1)
+    }
+
     fn signed(&mut self) -> Parsed<Expr> {
-        self.descend()?;
         let Some(sign) = ["+", "-"].into_iter().find(|it| self.eat(it)) else {
             return self.chain();
         };
-        Ok(match self.signed()? {
+        Ok(match self.operand()? {
             Expr::Literal(Json::Number(number)) => {
                 Expr::Literal(Json::Number(if sign == "-" { number.neg() } else { number }))
             }
-            value => Expr::Sign(sign, self.of_kind(value, false)?),
+            value => Expr::Sign(sign, self.unary(value, false)?),
         })
+    }
+
+    /// Returns the last expression as the only operand of an operation.
+    fn unary(&mut self, expr: Expr, is_predicate: bool) -> Parsed<Box<Expr>> {
+        self.count_operation(0)?;
+        self.of_kind(expr, is_predicate)
+    }
+
+    fn exists(&mut self) -> Parsed<Expr> {
+        let path = self.enclosed(false)?;
+        self.unary(*path, false).map(Expr::Exists)
     }
 
     fn chain(&mut self) -> Parsed<Expr> {
         if self.eat("!") {
-            return Ok(Expr::Not(if self.eat("exists") {
-                Expr::Exists(self.enclosed(false)?).into()
-            } else {
-                self.enclosed(true)?
-            }));
+            let condition =
+                if self.eat("exists") { self.exists()? } else { *self.enclosed(true)? };
+            return self.unary(condition, true).map(Expr::Not);
         } else if self.eat("exists") {
-            return Ok(Expr::Exists(self.enclosed(false)?));
+            return self.exists();
         }
         let head = if self.eat("(") {
             self.expression(0).and_then(|it| self.expect(")").map(|()| it))?
         } else {
+            self.depth = 1;
             self.primary()?
         };
         if self.eat("is") {
             return self
                 .expect("unknown")
-                .and_then(|()| self.of_kind(head, true))
+                .and_then(|()| self.unary(head, true))
                 .map(Expr::IsUnknown);
         }
         let (head, mut accessors) = match head {
             Expr::Chain(head, accessors) => (*head, accessors),
             head => (head, Vec::new()),
         };
-        self.depth += accessors.len();
+        let (head_depth, mut depth) = (self.depth, self.depth);
+        self.depth = 1;
         while let Some(accessor) = self.accessor()? {
-            self.descend()?;
+            self.depth += accessors.len();
+            self.count_operation(depth.max(head_depth + 1))?;
+            depth = std::mem::replace(&mut self.depth, 1);
             accessors.push(accessor);
         }
+        self.depth = depth;
         Ok(if accessors.is_empty() { head } else { Expr::Chain(head.into(), accessors) })
     }
 
@@ -247,7 +276,10 @@ impl Parser {
     fn subscripts(&mut self) -> Parsed<Accessor> {
         let (outer, mut all) = (std::mem::replace(&mut self.is_in_subscript, true), Vec::new());
         let subscript = |parser: &mut Parser| {
-            parser.expression(0).and_then(|it| parser.of_kind(it, false)).map(|it| *it)
+            let earlier = parser.depth;
+            let expr = parser.expression(0)?;
+            parser.depth = parser.depth.max(earlier);
+            parser.of_kind(expr, false).map(|it| *it)
         };
         while all.is_empty() || self.eat(",") {
             all.push((subscript(self)?, self.eat("to").then(|| subscript(self)).transpose()?));

@@ -41,7 +41,10 @@ impl<'a> Node<'a> {
         }
         input.take_while(char::is_whitespace);
         let node = if input.eat('!') {
-            Node::Not(Box::new(Node::operand(input, depth + 1)?))
+            // The canonical text of `!!a` is `!( !a )`, which must not count as deeper.
+            input.take_while(char::is_whitespace);
+            let depth = depth + usize::from(!input.rest.starts_with('('));
+            Node::Not(Box::new(Node::operand(input, depth)?))
         } else if input.eat('(') {
             let inner = Node::parse(input, depth + 1)?;
             input.eat(')').then_some(inner).ok_or_else(|| input.unexpected())?
