@@ -105,7 +105,7 @@ struct Cost {
     requests: BTreeMap<&'static str, u64>,
     /// The size of each log entry, besides a leader's first entry and those of a log hold.
     logged: Vec<usize>,
-    /// The stamps that a commit directly follows. Those of heartbeats are not counted.
+    /// The stamps that a commit follows. Those that only heartbeats need are not counted.
     n_stamps: usize,
     stored_bytes: i64,
 }
@@ -118,7 +118,7 @@ async fn stored_bytes(shard: &Shard) -> Result<i64> {
     Ok(n_bytes)
 }
 
-async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<Cost> {
+async fn measure(database: &Database, client: &mut Client, sql: &str, table: &str) -> Result<Cost> {
     let (shards, faults) = (&database.shards[1..], &database.faults);
     let (mut cost, mut cursors) = (Cost::default(), Vec::new());
     for shard in shards {
@@ -142,15 +142,13 @@ async fn measure(database: &Database, client: &mut Client, sql: &str) -> Result<
             for payload in read.entries.iter().map(|it| &it.payload) {
                 let has_key = |key: &[u8]| payload.windows(key.len()).any(|it| it == key);
                 let is_stamp = stamp_of(payload).is_some();
-                if !is_stamp
-                    && payload.len() > HEARTBEAT_BYTES
-                    && !has_key(b"hold/slot:")
-                    && !has_key(b"opening/")
-                {
+                let is_heartbeat = payload.len() <= HEARTBEAT_BYTES;
+                if !is_stamp && !is_heartbeat && !has_key(b"hold/slot:") && !has_key(b"opening/") {
                     cost.logged.push(payload.len());
                     cost.n_stamps += usize::from(follows_stamp);
                 }
-                follows_stamp = is_stamp;
+                // A commit shares the stamp of a heartbeat that arrives together with it.
+                follows_stamp = is_stamp || (follows_stamp && is_heartbeat && table == "synced");
             }
             after = read.next;
         }
@@ -192,7 +190,7 @@ fn costs(is_published: bool, has_device: bool) -> Result<[Vec<Cost>; 3]> {
             "DELETE FROM $t WHERE id = 2",
         ] {
             let sql = sql.replace("$t", table);
-            let cost = runtime.block_on(measure(&database, &mut client, &sql))?;
+            let cost = runtime.block_on(measure(&database, &mut client, &sql, table))?;
             ensure!(cost.logged.len() == 1 && cost.requests["commit"] > 0, "{sql}: {cost:?}");
             costs.push(cost);
         }
