@@ -20,6 +20,8 @@ const OPERATORS: [&str; 13] =
     ["||", "&&", "==", "!=", "<", "<=", ">", ">=", "+", "-", "*", "/", "%"];
 
 type Parsed<T> = Result<T, ValueError>;
+/// A part of the tree and its depth. A part without operands has the depth 1.
+type Deep<T> = (T, usize);
 
 #[derive(Default)]
 struct Parser {
@@ -27,8 +29,6 @@ struct Parser {
     tokens: Vec<Token>,
     /// The number of operands that have begun and not ended.
     nesting: usize,
-    /// The depth of the expression that was read last.
-    depth: usize,
     is_in_filter: bool,
     is_in_subscript: bool,
 }
@@ -41,13 +41,25 @@ pub fn parse(text: &str) -> Parsed<Path> {
     }
     parser.tokens.reverse();
     let is_strict = !parser.eat("lax") && parser.eat("strict");
-    let expr = parser.expression(0)?;
+    let (expr, _) = parser.expression(0)?;
     if parser.tokens.is_empty() { Ok(Path { is_strict, expr }) } else { Err(parser.unexpected()) }
 }
 
 fn too_deep() -> ValueError {
     let message = format!("jsonpath has more than {DEPTH_MAX} nested or chained operations");
     ValueError::new(ValueErrorKind::LimitExceeded, message)
+}
+
+fn limited(depth: usize) -> Parsed<usize> {
+    if depth > DEPTH_MAX { Err(too_deep()) } else { Ok(depth) }
+}
+
+/// Applies an operation with one operand.
+fn unary(
+    operation: impl FnOnce(Box<Expr>) -> Expr,
+    (expr, depth): Deep<Expr>,
+) -> Parsed<Deep<Expr>> {
+    Ok((operation(expr.into()), limited(depth + 1)?))
 }
 
 impl Parser {
@@ -91,40 +103,33 @@ impl Parser {
         self.take(|token| if let Token::String(text) = token { Some(text.clone()) } else { None })
     }
 
-    /// Counts an operation on the last expression. Its earlier operands give it the depth `least`.
-    fn count_operation(&mut self, least: usize) -> Parsed<()> {
-        self.depth = least.max(self.depth + 1);
-        if self.depth > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+    fn of_kind(&self, expr: Expr, is_predicate: bool) -> Parsed<Expr> {
+        if expr.is_predicate() == is_predicate { Ok(expr) } else { Err(self.unexpected()) }
     }
 
-    fn of_kind(&self, expr: Expr, is_predicate: bool) -> Parsed<Box<Expr>> {
-        if expr.is_predicate() == is_predicate { Ok(expr.into()) } else { Err(self.unexpected()) }
+    fn expression_of_kind(&mut self, is_predicate: bool) -> Parsed<Deep<Expr>> {
+        let (expr, depth) = self.expression(0)?;
+        Ok((self.of_kind(expr, is_predicate)?, depth))
     }
 
-    fn enclosed(&mut self, is_predicate: bool) -> Parsed<Box<Expr>> {
+    fn enclosed(&mut self, is_predicate: bool) -> Parsed<Deep<Expr>> {
         self.expect("(")?;
-        let expr = self.expression(0)?;
-        let expr = self.of_kind(expr, is_predicate)?;
+        let expr = self.expression_of_kind(is_predicate)?;
         self.expect(")").map(|()| expr)
     }
 
     /// Reads operands that are joined by operators of at least this priority.
-    fn expression(&mut self, lowest: u8) -> Parsed<Expr> {
-        let mut left = self.operand()?;
+    fn expression(&mut self, lowest: u8) -> Parsed<Deep<Expr>> {
+        let (mut left, mut depth) = self.operand()?;
         loop {
-            // Only a chain of one priority, or parentheses, can make the left side arbitrarily deep.
-            let (left_depth, left_priority) = (self.depth, left.priority());
-            self.depth = 1;
-            left = if let Some(operator) =
+            let left_priority = left.priority();
+            let (joined, right_depth) = if let Some(operator) =
                 OPERATORS.into_iter().find(|it| priority_of(it) >= lowest && self.is_at(it))
             {
                 let (priority, _) = (priority_of(operator), self.tokens.pop());
-                let right = self.expression(priority + 1)?;
-                Expr::Binary(
-                    operator,
-                    self.of_kind(left, priority < COMPARISON)?,
-                    self.of_kind(right, priority < COMPARISON)?,
-                )
+                let (right, right_depth) = self.expression(priority + 1)?;
+                let side = |expr| self.of_kind(expr, priority < COMPARISON).map(Box::new);
+                (Expr::Binary(operator, side(left)?, side(right)?), right_depth)
             } else if lowest <= COMPARISON && self.eat("starts") {
                 self.expect("with")?;
                 let start = self.take(|token| match token {
@@ -132,15 +137,17 @@ impl Parser {
                     Token::Variable(name) => Some(Expr::Variable(name.clone())),
                     _ => None,
                 })?;
-                Expr::Binary("starts with", self.of_kind(left, false)?, start.into())
+                (Expr::Binary("starts with", self.of_kind(left, false)?.into(), start.into()), 1)
             } else if lowest <= COMPARISON && self.eat("like_regex") {
-                Expr::Like(self.of_kind(left, false)?, self.string()?, self.flags()?)
+                (Expr::Like(self.of_kind(left, false)?.into(), self.string()?, self.flags()?), 1)
             } else {
-                self.depth = left_depth;
-                return Ok(left);
+                return Ok((left, depth));
             };
-            let is_chained = matches!(left, Expr::Binary(..)) && left_priority <= left.priority();
-            self.count_operation(left_depth + usize::from(is_chained))?;
+            // Only a chain of one priority, or parentheses, can make the left side arbitrarily deep.
+            let is_chained =
+                matches!(joined, Expr::Binary(..)) && left_priority <= joined.priority();
+            depth = limited((depth + usize::from(is_chained)).max(right_depth + 1))?;
+            left = joined;
         }
     }
 
@@ -164,7 +171,7 @@ impl Parser {
         Ok("ismxq".chars().filter(|it| flags.contains(*it)).collect())
     }
 
-    fn operand(&mut self) -> Parsed<Expr> {
+    fn operand(&mut self) -> Parsed<Deep<Expr>> {
         if self.nesting == NESTING_MAX {
             return Err(too_deep());
         }
@@ -172,63 +179,51 @@ impl Parser {
         self.signed().inspect(|_| self.nesting -= 1)
     }
 
-    fn signed(&mut self) -> Parsed<Expr> {
+    fn signed(&mut self) -> Parsed<Deep<Expr>> {
         let Some(sign) = ["+", "-"].into_iter().find(|it| self.eat(it)) else {
             return self.chain();
         };
-        Ok(match self.operand()? {
-            Expr::Literal(Json::Number(number)) => {
-                Expr::Literal(Json::Number(if sign == "-" { number.neg() } else { number }))
+        match self.operand()? {
+            (Expr::Literal(Json::Number(number)), depth) => {
+                let number = if sign == "-" { number.neg() } else { number };
+                Ok((Expr::Literal(Json::Number(number)), depth))
             }
-            value => Expr::Sign(sign, self.unary(value, false)?),
-        })
+            (value, depth) => {
+                unary(|it| Expr::Sign(sign, it), (self.of_kind(value, false)?, depth))
+            }
+        }
     }
 
-    /// Returns the last expression as the only operand of an operation.
-    fn unary(&mut self, expr: Expr, is_predicate: bool) -> Parsed<Box<Expr>> {
-        self.count_operation(0)?;
-        self.of_kind(expr, is_predicate)
+    fn exists(&mut self) -> Parsed<Deep<Expr>> {
+        unary(Expr::Exists, self.enclosed(false)?)
     }
 
-    fn exists(&mut self) -> Parsed<Expr> {
-        let path = self.enclosed(false)?;
-        self.unary(*path, false).map(Expr::Exists)
-    }
-
-    fn chain(&mut self) -> Parsed<Expr> {
+    fn chain(&mut self) -> Parsed<Deep<Expr>> {
         if self.eat("!") {
-            let condition =
-                if self.eat("exists") { self.exists()? } else { *self.enclosed(true)? };
-            return self.unary(condition, true).map(Expr::Not);
+            let condition = if self.eat("exists") { self.exists() } else { self.enclosed(true) };
+            return unary(Expr::Not, condition?);
         } else if self.eat("exists") {
             return self.exists();
         }
-        let head = if self.eat("(") {
+        let (head, head_depth) = if self.eat("(") {
             self.expression(0).and_then(|it| self.expect(")").map(|()| it))?
         } else {
-            self.depth = 1;
-            self.primary()?
+            (self.primary()?, 1)
         };
         if self.eat("is") {
-            return self
-                .expect("unknown")
-                .and_then(|()| self.unary(head, true))
-                .map(Expr::IsUnknown);
+            self.expect("unknown")?;
+            return unary(Expr::IsUnknown, (self.of_kind(head, true)?, head_depth));
         }
         let (head, mut accessors) = match head {
             Expr::Chain(head, accessors) => (*head, accessors),
             head => (head, Vec::new()),
         };
-        let (head_depth, mut depth) = (self.depth, self.depth);
-        self.depth = 1;
-        while let Some(accessor) = self.accessor()? {
-            self.depth += accessors.len();
-            self.count_operation(depth.max(head_depth + 1))?;
-            depth = std::mem::replace(&mut self.depth, 1);
+        let mut depth = head_depth;
+        while let Some((accessor, own_depth)) = self.accessor()? {
             accessors.push(accessor);
+            depth = limited(depth.max(head_depth + 1).max(own_depth + accessors.len()))?;
         }
-        self.depth = depth;
-        Ok(if accessors.is_empty() { head } else { Expr::Chain(head.into(), accessors) })
+        Ok((if accessors.is_empty() { head } else { Expr::Chain(head.into(), accessors) }, depth))
     }
 
     fn primary(&mut self) -> Parsed<Expr> {
@@ -257,35 +252,36 @@ impl Parser {
         })
     }
 
-    fn accessor(&mut self) -> Parsed<Option<Accessor>> {
+    fn accessor(&mut self) -> Parsed<Option<Deep<Accessor>>> {
         Ok(Some(if self.eat("?") {
             let outer = std::mem::replace(&mut self.is_in_filter, true);
-            let condition = self.enclosed(true)?;
+            let (condition, depth) = self.enclosed(true)?;
             self.is_in_filter = outer;
-            Accessor::Filter(*condition)
+            (Accessor::Filter(condition), depth)
         } else if self.eat("[") {
-            let accessor = if self.eat("*") { Accessor::AnyElement } else { self.subscripts()? };
+            let accessor =
+                if self.eat("*") { (Accessor::AnyElement, 1) } else { self.subscripts()? };
             self.expect("]").map(|()| accessor)?
         } else if self.eat(".") {
-            self.member()?
+            (self.member()?, 1)
         } else {
             return Ok(None);
         }))
     }
 
-    fn subscripts(&mut self) -> Parsed<Accessor> {
-        let (outer, mut all) = (std::mem::replace(&mut self.is_in_subscript, true), Vec::new());
-        let subscript = |parser: &mut Parser| {
-            let earlier = parser.depth;
-            let expr = parser.expression(0)?;
-            parser.depth = parser.depth.max(earlier);
-            parser.of_kind(expr, false).map(|it| *it)
+    fn subscripts(&mut self) -> Parsed<Deep<Accessor>> {
+        let outer = std::mem::replace(&mut self.is_in_subscript, true);
+        let (mut all, mut deepest) = (Vec::new(), 1);
+        let mut subscript = |parser: &mut Parser| -> Parsed<Expr> {
+            let (expr, depth) = parser.expression_of_kind(false)?;
+            deepest = deepest.max(depth);
+            Ok(expr)
         };
         while all.is_empty() || self.eat(",") {
             all.push((subscript(self)?, self.eat("to").then(|| subscript(self)).transpose()?));
         }
         self.is_in_subscript = outer;
-        Ok(Accessor::Elements(all))
+        Ok((Accessor::Elements(all), deepest))
     }
 
     fn level(&mut self) -> Parsed<u32> {
