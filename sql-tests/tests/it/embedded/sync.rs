@@ -118,7 +118,12 @@ async fn stored_bytes(shard: &Shard) -> Result<i64> {
     Ok(n_bytes)
 }
 
-async fn measure(database: &Database, client: &mut Client, sql: &str, table: &str) -> Result<Cost> {
+async fn measure(
+    database: &Database,
+    client: &mut Client,
+    sql: &str,
+    is_stamped: bool,
+) -> Result<Cost> {
     let (shards, faults) = (&database.shards[1..], &database.faults);
     let (mut cost, mut cursors) = (Cost::default(), Vec::new());
     for shard in shards {
@@ -148,7 +153,7 @@ async fn measure(database: &Database, client: &mut Client, sql: &str, table: &st
                     cost.n_stamps += usize::from(follows_stamp);
                 }
                 // A commit shares the stamp of a heartbeat that arrives together with it.
-                follows_stamp = is_stamp || (follows_stamp && is_heartbeat && table == "synced");
+                follows_stamp = is_stamp || (follows_stamp && is_heartbeat && is_stamped);
             }
             after = read.next;
         }
@@ -179,6 +184,7 @@ fn costs(is_published: bool, has_device: bool) -> Result<[Vec<Cost>; 3]> {
     }
     let mut costs = <[Vec<Cost>; 3]>::default();
     for ((table, _), costs) in tables.iter().zip(&mut costs) {
+        let is_stamped = *table == "synced";
         // Each writes one shard. Participant records are removed in the background.
         for sql in [
             "INSERT INTO $t VALUES (1, 0, 'a')",
@@ -190,7 +196,7 @@ fn costs(is_published: bool, has_device: bool) -> Result<[Vec<Cost>; 3]> {
             "DELETE FROM $t WHERE id = 2",
         ] {
             let sql = sql.replace("$t", table);
-            let cost = runtime.block_on(measure(&database, &mut client, &sql, table))?;
+            let cost = runtime.block_on(measure(&database, &mut client, &sql, is_stamped))?;
             ensure!(cost.logged.len() == 1 && cost.requests["commit"] > 0, "{sql}: {cost:?}");
             costs.push(cost);
         }
