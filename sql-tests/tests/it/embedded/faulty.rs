@@ -161,6 +161,14 @@ impl Faults {
         std::mem::take(&mut *self.asked.lock())
     }
 
+    /// Like `asked`, without the requests for row counts. Background tasks send those at any time,
+    /// for statistics and for the sweep of global indexes.
+    pub fn asked_without_counts(&self) -> BTreeMap<&'static str, u64> {
+        let mut asked = self.asked();
+        asked.remove("storage_stats");
+        asked
+    }
+
     fn ask(&self, name: &'static str) {
         let mut asked = self.asked.lock();
         *asked.entry(name).or_default() += 1;

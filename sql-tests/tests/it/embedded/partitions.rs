@@ -209,9 +209,8 @@ fn checks_across_shards_of_many_partitions_send_as_many_requests_as_those_of_one
                 Ok(done) => assert_eq!(done.tag, outcome, "{sql}"),
                 Err(error) => assert_eq!(error.code(), Some(outcome), "{sql}"),
             }
-            counts.push(
-                faults.asked().values().sum::<u64>() + faults.locks() + faults.writes() - before,
-            );
+            let n_reads: u64 = faults.asked_without_counts().values().sum();
+            counts.push(n_reads + faults.locks() + faults.writes() - before);
         }
         assert!(counts[1] <= counts[0], "{sql}: {counts:?}");
     }

@@ -134,9 +134,7 @@ async fn measure(
     faults.asked();
     let n_locks = faults.locks();
     client.simple(sql).with_context(|| sql.to_owned())?;
-    cost.requests = faults.asked();
-    // The collection of statistics sends these in the background.
-    cost.requests.remove("storage_stats");
+    cost.requests = faults.asked_without_counts();
     cost.requests.extend([("write", faults.writes()), ("commit", faults.commits())]);
     cost.requests.insert("lock", faults.locks() - n_locks);
     for (shard, mut after) in shards.iter().zip(cursors) {
