@@ -33,7 +33,7 @@ fn cost(
 ) -> Result<(u64, BTreeMap<&'static str, u64>)> {
     let (writes, _) = (database.faults.writes(), database.faults.asked());
     client.simple(sql)?;
-    Ok((database.faults.writes() - writes, database.faults.asked_without_counts()))
+    Ok((database.faults.writes() - writes, database.faults.asked()))
 }
 
 #[test]

@@ -98,6 +98,10 @@ pub struct Faults {
     clients: Mutex<BTreeMap<ShardId, Arc<dyn ShardClient>>>,
 }
 
+/// Name of the threads that run the gateway's periodic tasks. These send requests at any time, so
+/// `asked` omits them.
+pub const BACKGROUND: &str = "background";
+
 /// Interval for polling the health of a hung shard.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -161,15 +165,10 @@ impl Faults {
         std::mem::take(&mut *self.asked.lock())
     }
 
-    /// Like `asked`, without the requests for row counts. Background tasks send those at any time,
-    /// for statistics and for the sweep of global indexes.
-    pub fn asked_without_counts(&self) -> BTreeMap<&'static str, u64> {
-        let mut asked = self.asked();
-        asked.remove("storage_stats");
-        asked
-    }
-
     fn ask(&self, name: &'static str) {
+        if std::thread::current().name() == Some(BACKGROUND) {
+            return;
+        }
         let mut asked = self.asked.lock();
         *asked.entry(name).or_default() += 1;
     }

@@ -53,7 +53,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use self::faulty::{Faults, Faulty};
+use self::faulty::{BACKGROUND, Faults, Faulty};
 
 /// Same stack size as the server, because binding recurses over a statement.
 const STACK_BYTES: usize = 32 << 20;
@@ -100,8 +100,8 @@ impl Database {
         let (ready, opened) = mpsc::channel();
         let (path, stopped, seen) = (data.path().to_owned(), stop.clone(), faults.clone());
         let serving = std::thread::spawn(move || {
-            let Ok(runtime) = runtime() else { return };
-            let Ok(queries) = self::runtime() else { return };
+            let runtimes = [runtime(), runtime(), named_runtime(BACKGROUND)];
+            let [Ok(runtime), Ok(queries), Ok(background)] = runtimes else { return };
             let handle = queries.handle().clone();
             runtime.block_on(async {
                 let opening = async {
@@ -134,7 +134,9 @@ impl Database {
                     cluster.shards.set_temporary(temporary::below(path.join("temporary")));
                     let store = CatalogStore::open(cluster);
                     let store = store.await.map_err(|error| anyhow!("{error}"))?;
-                    let gateway = Arc::new(Gateway::new(store, handle));
+                    // A gateway spawns its periodic tasks on the runtime that creates it.
+                    let gateway = background.spawn(async { Gateway::new(store, handle) });
+                    let gateway = Arc::new(gateway.await?);
                     let server =
                         listener::Server::bind("127.0.0.1:0", CONNECTIONS, GRACE, None).await?;
                     server.gate().open(Arc::new(Service(gateway.clone())));
@@ -209,7 +211,12 @@ fn follow(opened: &[Arc<Shard>], clients: &[Arc<dyn ShardClient>]) -> Vec<Follow
 }
 
 fn runtime() -> Result<Runtime> {
+    named_runtime("worker")
+}
+
+fn named_runtime(name: &str) -> Result<Runtime> {
     Ok(Builder::new_multi_thread()
+        .thread_name(name)
         .worker_threads(2)
         .enable_all()
         .thread_stack_size(STACK_BYTES)

@@ -209,7 +209,7 @@ fn checks_across_shards_of_many_partitions_send_as_many_requests_as_those_of_one
                 Ok(done) => assert_eq!(done.tag, outcome, "{sql}"),
                 Err(error) => assert_eq!(error.code(), Some(outcome), "{sql}"),
             }
-            let n_reads: u64 = faults.asked_without_counts().values().sum();
+            let n_reads: u64 = faults.asked().values().sum();
             counts.push(n_reads + faults.locks() + faults.writes() - before);
         }
         assert!(counts[1] <= counts[0], "{sql}: {counts:?}");

@@ -62,15 +62,7 @@ fn a_statement_asks_each_shard_as_little_as_it_can() -> Result<()> {
         database.faults.asked();
         client.simple(sql).context(*sql)?;
         let asked: Vec<_> = database.faults.asked().into_iter().collect();
-        let seen: Vec<_> = asked.iter().filter(|it| it.0 != "storage_stats").collect();
-        let wanted: Vec<_> = expected.iter().filter(|it| it.0 != "storage_stats").collect();
-        ensure!(seen == wanted, "{sql}: {asked:?}");
-        let counts = expected.iter().any(|it| it.0 == "storage_stats");
-        let counted = asked.iter().any(|it| it.0 == "storage_stats");
-        ensure!(
-            !counted || counts || sql.contains("JOIN") || sql.contains("avg"),
-            "{sql}: {asked:?}"
-        );
+        ensure!(asked == *expected, "{sql}: {asked:?}");
     }
     // A transaction that has written makes the same requests and sees its own writes.
     client.simple("BEGIN")?;

@@ -134,7 +134,7 @@ async fn measure(
     faults.asked();
     let n_locks = faults.locks();
     client.simple(sql).with_context(|| sql.to_owned())?;
-    cost.requests = faults.asked_without_counts();
+    cost.requests = faults.asked();
     cost.requests.extend([("write", faults.writes()), ("commit", faults.commits())]);
     cost.requests.insert("lock", faults.locks() - n_locks);
     for (shard, mut after) in shards.iter().zip(cursors) {
