@@ -177,26 +177,27 @@ fn cargo_installs_the_program() -> Result<()> {
     let root = root().canonicalize()?;
     let url = format!("file://{}", root.display());
     let folder = root.join("gateway").display().to_string();
-    let install = |place: &Path| {
+    // Reuse the artifacts already compiled in this directory.
+    let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
+    let install = |place: &Path, target: &Path| {
         let mut cargo = cortex_sql_tests::server::cargo();
         cargo.current_dir(place).args(["install", "--locked", "--profile", &profile()]);
-        // Reuse the artifacts already compiled in this directory.
-        let target = std::env::var_os("CARGO_TARGET_DIR");
-        cargo.env("CARGO_TARGET_DIR", target.unwrap_or_else(|| root.join("target").into()));
-        cargo.arg("--root").arg(place);
+        cargo.env("CARGO_TARGET_DIR", target).arg("--root").arg(place);
         cargo
     };
     let empty = tempfile::tempdir()?;
-    done(install(empty.path()).args(["--path", &folder]))?;
+    done(install(empty.path(), &target).args(["--path", &folder]))?;
     runs(&empty.path().join("bin/cortexdb"))?;
 
     // Cargo would take the checkout's crates for those of its clone, and miss an uncommitted file.
     // A wrapper's path is part of each workspace crate's key, so only dependencies are reused.
+    // The build runs in a linked copy of the artifacts, so that it leaves nothing behind.
     let empty = tempfile::tempdir()?;
-    let wrapper = empty.path().join("env");
-    std::os::unix::fs::symlink("/usr/bin/env", &wrapper)?;
-    let mut cargo = install(empty.path());
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", wrapper).args(["--git", &url, "cortex-gateway"]);
+    let copy = tempfile::tempdir_in(&target)?;
+    let artifacts = target.join(if profile() == "dev" { "debug".into() } else { profile() });
+    done(Command::new("cp").arg("-al").arg(artifacts).arg(copy.path()))?;
+    let mut cargo = install(empty.path(), copy.path());
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env").args(["--git", &url, "cortex-gateway"]);
     let out = cargo.output()?;
     let said = String::from_utf8_lossy(&out.stderr);
     ensure!(out.status.success() && said.contains(" cortex-types v"), "{said}");
