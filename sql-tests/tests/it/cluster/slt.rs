@@ -29,8 +29,9 @@ const PAUSE: Duration = Duration::from_secs(3);
 /// After this many interrupted runs, a file runs without faults.
 const DISTURBED_MAX: u32 = 3;
 
-/// Errors that indicate an interrupted statement, or its consequences later in the file.
-const INTERRUPTIONS: [&str; 4] = ["40001", "40003", "58000", "57P01"];
+/// Errors that indicate an interrupted statement, or its consequences later in the file. CX001 is
+/// the result of a kill between the commits of two shards.
+const INTERRUPTIONS: [&str; 5] = ["40001", "40003", "58000", "57P01", "CX001"];
 
 /// A sequence skips values after a failover, without an error. Files with these words may see that.
 const SEQUENCE_WORDS: [&str; 4] = ["serial", "identity", "nextval", "sequence"];
