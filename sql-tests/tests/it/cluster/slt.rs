@@ -10,10 +10,10 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use cortex_sql_tests::{
-    ClusterServer, SetAtEnd,
+    Client, ClusterServer, SetAtEnd,
     client::Target,
     cluster::Node,
-    patience::await_value,
+    patience::{await_value, insist},
     slt::{self, Outcome, Protocol},
 };
 use parking_lot::RwLock;
@@ -35,6 +35,19 @@ const INTERRUPTIONS: [&str; 5] = ["40001", "40003", "58000", "57P01", "CX001"];
 
 /// A sequence skips values after a failover, without an error. Files with these words may see that.
 const SEQUENCE_WORDS: [&str; 4] = ["serial", "identity", "nextval", "sequence"];
+
+/// Lists the statements that drop what a file can create outside of its schema, dependents first.
+const DROPS: &str = "
+    SELECT format('DROP %s IF EXISTS %I%s', kind, name, behavior) FROM (
+        SELECT 1, 'PUBLICATION', pubname, '' FROM pg_publication
+        UNION ALL SELECT 2, 'EXTENSION', extname, ' CASCADE' FROM pg_extension
+        UNION ALL SELECT 3, 'SCHEMA', nspname, ' CASCADE' FROM pg_namespace WHERE nspname !~ '^pg_'
+        UNION ALL SELECT 4, 'TABLE', tablename, ' CASCADE' FROM pg_tables WHERE schemaname = 'public'
+        UNION ALL SELECT 5, 'ROLE', rolname, '' FROM pg_roles
+    ) objects (place, kind, name, behavior) ORDER BY place";
+
+/// Time for a statement to outlast an election.
+const DROP_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 #[ignore = "ten minutes: part of .ci/nightly"]
@@ -103,6 +116,8 @@ fn answer(file: &Path, target: &Target, calm: &RwLock<()>, n_killed: &AtomicU32)
     let text = std::fs::read_to_string(file)?.to_lowercase();
     let uses_sequences = SEQUENCE_WORDS.iter().any(|word| text.contains(word));
     let case = cortex_case(target, Protocol::Extended, &["sharded", "extended", "processes"]);
+    let mut owner = Client::connect(target)?;
+    let kept = owner.simple(DROPS)?.text();
     for n in 0.. {
         let is_calm = n >= DISTURBED_MAX;
         let _calm = is_calm.then(|| calm.read());
@@ -126,6 +141,11 @@ fn answer(file: &Path, target: &Target, calm: &RwLock<()>, n_killed: &AtomicU32)
             n_killed.load(Ordering::Relaxed) != n_killed_before
         };
         ensure!((is_interrupted || may_have_gaps) && !is_calm, "{}: {text}", file.display());
+        // The next run must not meet the objects of this one.
+        let _calm = calm.read();
+        for row in owner.simple(DROPS)?.text().into_iter().filter(|row| !kept.contains(row)) {
+            insist(&mut owner, row[0].as_deref().context("a statement")?, DROP_MAX)?;
+        }
     }
     Ok(())
 }
