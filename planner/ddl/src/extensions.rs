@@ -13,7 +13,7 @@ use cortex_query_planner::{
 use cortex_shard_api::{SqlType, descriptor::IndexDescriptor};
 use cortex_sql_parser::ddl::Drop;
 
-use super::{Ddl, inverted_index::extensions_of};
+use super::{Ddl, DdlNotice, inverted_index::extensions_of};
 
 fn still_used(extension: &str) -> PlanError {
     let message = format!("cannot drop extension {extension} because other objects depend on it");
@@ -53,6 +53,36 @@ impl Ddl<'_> {
             return Ok(());
         }
         Err(PlanError::new(PlanErrorKind::DuplicateObject, message))
+    }
+
+    /// Reports a schema or a version that the extension does not have. Neither is an error, because
+    /// scripts for hosted PostgreSQL name a schema of the provider and run on earlier releases.
+    pub(crate) fn report_other_options(
+        &mut self,
+        name: &str,
+        schema: Option<&str>,
+        version: Option<&str>,
+    ) {
+        let mut report = |message: String, hint: &str| {
+            let hint = Some(format!("Extensions are built into the server. {hint}"));
+            self.notices.push(DdlNotice { code: "00000", message, detail: None, hint });
+        };
+        let home = match name {
+            "plpgsql" => "pg_catalog",
+            "cortex" => "cortex",
+            _ => "public",
+        };
+        if let Some(schema) = schema.filter(|schema| *schema != home) {
+            let message = format!("extension \"{name}\" is in schema \"{home}\", not \"{schema}\"");
+            report(message, &format!("Do not qualify the names of its objects with \"{schema}\"."));
+        }
+        let description = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
+        let (_, built_in, _) = description.copied().unwrap_or_default();
+        if let Some(version) = version.filter(|version| *version != built_in) {
+            let message =
+                format!("extension \"{name}\" has version \"{built_in}\", not \"{version}\"");
+            report(message, "Each has one version.");
+        }
     }
 
     pub(crate) fn update_extension(&mut self, name: &str) -> Result<(), PlanError> {

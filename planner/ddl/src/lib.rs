@@ -511,6 +511,11 @@ impl<'a> Ddl<'a> {
             DdlCommand::CreateExtension { name, if_not_exists } => {
                 self.create_extension(name, *if_not_exists)
             }
+            DdlCommand::CreateExtensionWith { name, if_not_exists, schema, version } => {
+                self.create_extension(name, *if_not_exists)?;
+                self.report_other_options(name, schema.as_deref(), version.as_deref());
+                Ok(())
+            }
             DdlCommand::UpdateExtension { name } => self.update_extension(name),
             DdlCommand::DropAbsent { tag, names } => {
                 let kind = tag.trim_start_matches("DROP ").to_lowercase();

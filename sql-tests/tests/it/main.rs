@@ -23,6 +23,7 @@ mod effects;
 mod embedded;
 mod encodings;
 mod executors;
+mod extensions;
 mod gateways;
 mod generator;
 mod http;

@@ -227,6 +227,14 @@ pub enum DdlCommand {
         name: String,
         if_not_exists: bool,
     },
+    /// CREATE EXTENSION with SCHEMA or VERSION. Releases export the fields of `CreateExtension`.
+    #[doc(hidden)]
+    CreateExtensionWith {
+        name: String,
+        if_not_exists: bool,
+        schema: Option<String>,
+        version: Option<String>,
+    },
     /// ALTER EXTENSION UPDATE, which raises a notice, or an error for an unknown name.
     UpdateExtension {
         name: String,
@@ -633,7 +641,9 @@ impl DdlCommand {
                 DefaultsOf::Database => "ALTER DATABASE",
                 DefaultsOf::System => "ALTER SYSTEM",
             },
-            DdlCommand::CreateExtension { .. } => "CREATE EXTENSION",
+            DdlCommand::CreateExtension { .. } | DdlCommand::CreateExtensionWith { .. } => {
+                "CREATE EXTENSION"
+            }
             DdlCommand::UpdateExtension { .. } => "ALTER EXTENSION",
             DdlCommand::RenameSchema { .. } => "ALTER SCHEMA",
             DdlCommand::Truncate { .. } => "TRUNCATE TABLE",

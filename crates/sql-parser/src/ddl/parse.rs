@@ -120,17 +120,29 @@ impl Cursor<'_, '_> {
             return self.create_role(login);
         }
         if self.eat("extension") {
-            let if_not_exists = self.if_not_exists();
-            let name = self.name()?;
-            self.eat("with");
-            while self.eat("cascade") || (self.at("schema") || self.at("version")) {
-                if self.eat("schema") || self.eat("version") {
-                    self.option_value()?;
-                }
-            }
-            return Ok(DdlCommand::CreateExtension { name, if_not_exists });
+            return self.create_extension();
         }
         Err(self.no_such_command("CREATE"))
+    }
+
+    fn create_extension(&mut self) -> Parsed<DdlCommand> {
+        let if_not_exists = self.if_not_exists();
+        let name = self.name()?;
+        let (mut schema, mut version) = (None, None);
+        self.eat("with");
+        loop {
+            if self.eat("schema") {
+                schema = Some(self.option_value()?);
+            } else if self.eat("version") {
+                version = Some(self.option_value()?);
+            } else if !self.eat("cascade") {
+                break;
+            }
+        }
+        if schema.is_none() && version.is_none() {
+            return Ok(DdlCommand::CreateExtension { name, if_not_exists });
+        }
+        Ok(DdlCommand::CreateExtensionWith { name, if_not_exists, schema, version })
     }
 
     /// `[GLOBAL | LOCAL] { TEMPORARY | TEMP }`

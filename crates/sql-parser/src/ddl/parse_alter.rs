@@ -51,6 +51,13 @@ impl Cursor<'_, '_> {
     fn alter_extension(&mut self) -> Parsed<DdlCommand> {
         let name = self.name()?;
         let position = self.position();
+        if self.eat("set schema") || self.at("add") || self.at("drop") {
+            return Err(ParseError::unsupported(
+                "the schema and the members of an extension cannot change",
+                "Extensions are built into the server. Leave the statement out.",
+            )
+            .at(position));
+        }
         self.expect("update")?;
         if self.eat("to") {
             return Err(ParseError::unsupported(

@@ -34,7 +34,7 @@ pub const RELATIONS: &[(&str, Fill)] = &[
 /// Tools treat objects with OIDs below 16384 as built in, and dump no statement that creates them.
 /// An extension reports its second, built-in OID until an object needs it. A dump without vectors
 /// can then be restored where pgvector is not installed.
-const OPTIONAL: [(&str, Oid, &[&str]); 16] = [
+const OPTIONAL: [(&str, Oid, &[&str]); 17] = [
     ("vector", Oid(9_099), &["vec"]),
     ("citext", Oid(9_098), &["citext"]),
     ("pgcrypto", Oid(9_097), &["digest(", "hmac(", "crypt(", "gen_salt(", "gen_random_bytes("]),
@@ -55,6 +55,7 @@ const OPTIONAL: [(&str, Oid, &[&str]); 16] = [
     ("cube", Oid(9_085), &["::cube", "cube_distance(", "cube_enlarge(", "cube_union("]),
     ("earthdistance", Oid(9_084), &["::earth", "ll_to_earth(", "earth_distance(", "earth_box("]),
     ("bloom", Oid(9_083), &[]),
+    ("pg_textsearch", Oid(9_082), &[]),
 ];
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);

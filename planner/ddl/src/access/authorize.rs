@@ -101,8 +101,11 @@ impl Ddl<'_> {
             }
             DdlCommand::AlterDefaults(alter) => self.authorize_defaults(alter),
             // The extensions are built in, so a script may ask for them without any privilege.
-            DdlCommand::CreateExtension { if_not_exists: true, .. } => Ok(()),
-            DdlCommand::CreateExtension { .. } | DdlCommand::UpdateExtension { .. } => may_create(),
+            DdlCommand::CreateExtension { if_not_exists: true, .. }
+            | DdlCommand::CreateExtensionWith { if_not_exists: true, .. } => Ok(()),
+            DdlCommand::CreateExtension { .. }
+            | DdlCommand::CreateExtensionWith { .. }
+            | DdlCommand::UpdateExtension { .. } => may_create(),
             DdlCommand::Drop(drop) if drop.kind == ObjectKind::Extension => {
                 let name = drop.names.first().map_or("", |it| &it.name);
                 Err(denied(format!("must be owner of extension {name}")))

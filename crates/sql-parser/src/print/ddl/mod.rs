@@ -83,6 +83,11 @@ impl Printer {
             DdlCommand::CreateExtension { name, if_not_exists } => {
                 self.text("CREATE EXTENSION ").if_not_exists(*if_not_exists).label(name)
             }
+            DdlCommand::CreateExtensionWith { name, if_not_exists, schema, version } => {
+                self.text("CREATE EXTENSION ").if_not_exists(*if_not_exists).label(name);
+                self.optional(" SCHEMA ", schema, |it, schema| it.label(schema));
+                self.optional(" VERSION ", version, |it, version| it.string(version))
+            }
             DdlCommand::UpdateExtension { name } => {
                 self.text("ALTER EXTENSION ").label(name).text(" UPDATE")
             }
