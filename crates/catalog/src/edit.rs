@@ -13,6 +13,7 @@ use cortex_shard_api::{
 
 use super::{
     Catalog, CommentKey, IdSource, Schema, Sequence, Table, View,
+    built_in_extensions::BuiltInExtension,
     links::{Link, Links},
 };
 
@@ -53,76 +54,7 @@ pub const LARGE_OBJECT_SCHEMA: &str = "pg_toast";
 #[doc(hidden)]
 pub const SYNC_SCHEMA: &str = "cortex_sync";
 
-/// Extensions, whose objects are part of every database.
-pub const EXTENSIONS: [(&str, Oid); 19] = [
-    ("plpgsql", Oid(13_559)),
-    ("vector", Oid(Oid::EXTENSIONS.start)),
-    ("citext", Oid(9_010_000)),
-    ("pgcrypto", Oid(9_020_000)),
-    ("uuid-ossp", Oid(9_030_000)),
-    ("hstore", Oid(9_040_000)),
-    ("pg_stat_statements", Oid(9_050_000)),
-    ("pg_trgm", Oid(9_060_000)),
-    ("unaccent", Oid(9_070_000)),
-    ("fuzzystrmatch", Oid(9_071_000)),
-    ("btree_gin", Oid(9_072_000)),
-    ("btree_gist", Oid(9_073_000)),
-    ("ltree", Oid(9_074_000)),
-    ("cube", Oid(9_075_000)),
-    ("earthdistance", Oid(9_076_000)),
-    ("bloom", Oid(9_077_000)),
-    ("pg_textsearch", Oid(9_080_000)),
-    ("citus", Oid(9_090_000)),
-    ("cortex", Oid(9_100)),
-];
-
-/// The version and description of each extension.
-pub const EXTENSION_DESCRIPTIONS: [(&str, &str, &str); 19] = [
-    ("plpgsql", "1.0", "PL/pgSQL procedural language"),
-    ("vector", "0.8.7", "vector data type and hnsw access method"),
-    ("citext", "1.6", "data type for case-insensitive character strings"),
-    ("pgcrypto", "1.3", "cryptographic functions"),
-    ("uuid-ossp", "1.1", "generate universally unique identifiers (UUIDs)"),
-    ("hstore", "1.8", "data type for storing sets of (key, value) pairs"),
-    (
-        "pg_stat_statements",
-        "1.10",
-        "track planning and execution statistics of all SQL statements executed",
-    ),
-    ("pg_trgm", "1.6", "text similarity measurement and index searching based on trigrams"),
-    ("unaccent", "1.1", "text search dictionary that removes accents"),
-    ("fuzzystrmatch", "1.1", "determine similarities and distance between strings"),
-    ("btree_gin", "1.3", "support for indexing common datatypes in GIN"),
-    ("btree_gist", "1.7", "support for indexing common datatypes in GiST"),
-    ("bloom", "1.0", "bloom access method - signature file based index"),
-    ("ltree", "1.2", "data type for hierarchical tree-like structures"),
-    ("cube", "1.5", "data type for multidimensional cubes"),
-    ("earthdistance", "1.1", "calculate great-circle distances on the surface of the Earth"),
-    ("pg_textsearch", "1.0", "BM25 ranking of text"),
-    ("citus", "13.0", "functions and views of Citus for sharding tables"),
-    ("cortex", "1.0", "views and functions of the cluster"),
-];
-
-/// Extensions that the catalogs list only once they are created or used. Dump tools record every
-/// listed extension and require it on the target server.
-pub const OPTIONAL_EXTENSIONS: [&str; 16] = [
-    "citext",
-    "pgcrypto",
-    "uuid-ossp",
-    "hstore",
-    "pg_stat_statements",
-    "pg_trgm",
-    "unaccent",
-    "fuzzystrmatch",
-    "btree_gin",
-    "btree_gist",
-    "ltree",
-    "cube",
-    "earthdistance",
-    "bloom",
-    "pg_textsearch",
-    "citus",
-];
+pub use crate::built_in_extensions::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS};
 
 /// Returns the key of an extension's comment.
 pub fn extension_comment(extension: Oid) -> CommentKey {
@@ -131,7 +63,7 @@ pub fn extension_comment(extension: Oid) -> CommentKey {
 
 /// The extension of this name, if there is one.
 pub fn extension(name: &str) -> Option<Oid> {
-    EXTENSIONS.iter().find(|(other, _)| *other == name).map(|(_, oid)| *oid)
+    BuiltInExtension::named(name).map(|it| it.oid)
 }
 
 pub use cortex_sql_parser::ddl::TEMPORARY_SCHEMA;

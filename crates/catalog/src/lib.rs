@@ -94,6 +94,9 @@ pub mod expressions;
 
 pub mod extensions;
 
+#[doc(hidden)]
+pub mod built_in_extensions;
+
 pub mod ids;
 
 pub mod links;

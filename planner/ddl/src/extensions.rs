@@ -7,7 +7,7 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{
         Table,
-        edit::{EXTENSION_DESCRIPTIONS, EXTENSIONS, OPTIONAL_EXTENSIONS, extension},
+        built_in_extensions::{BUILT_IN_EXTENSIONS, BuiltInExtension},
     },
 };
 use cortex_shard_api::{SqlType, descriptor::IndexDescriptor};
@@ -20,25 +20,24 @@ fn still_used(extension: &str) -> PlanError {
     PlanError::new(PlanErrorKind::DependentObjects, message)
 }
 
+fn available(name: &str) -> Result<BuiltInExtension, PlanError> {
+    BuiltInExtension::named(name).ok_or_else(|| {
+        let names = BUILT_IN_EXTENSIONS.map(|it| it.name).join(", ");
+        PlanError::unsupported(
+            format!("extension \"{name}\" is not available"),
+            format!("These extensions are built into every database: {names}."),
+        )
+    })
+}
+
 impl Ddl<'_> {
     pub(crate) fn create_extension(
         &mut self,
         name: &str,
         if_not_exists: bool,
     ) -> Result<(), PlanError> {
-        let Some(oid) = extension(name) else {
-            return Err(PlanError::unsupported(
-                format!("extension \"{name}\" is not available"),
-                format!(
-                    "These extensions are built into every database: {}.",
-                    EXTENSIONS.map(|(name, _)| name).join(", ")
-                ),
-            ));
-        };
-        let description = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
-        let is_optional = OPTIONAL_EXTENSIONS.contains(&name);
+        let BuiltInExtension { oid, description, is_optional, .. } = available(name)?;
         if is_optional && !self.catalog.has_extension(oid) {
-            let (_, _, description) = description.copied().unwrap_or_default();
             self.catalog.put_extension(oid, Some(description));
             return Ok(());
         }
@@ -62,31 +61,26 @@ impl Ddl<'_> {
         name: &str,
         schema: Option<&str>,
         version: Option<&str>,
-    ) {
+    ) -> Result<(), PlanError> {
+        let BuiltInExtension { schema: home, version: built_in, .. } = available(name)?;
         let mut report = |message: String, hint: &str| {
             let hint = Some(format!("Extensions are built into the server. {hint}"));
             self.notices.push(DdlNotice { code: "00000", message, detail: None, hint });
-        };
-        let home = match name {
-            "plpgsql" => "pg_catalog",
-            "cortex" => "cortex",
-            _ => "public",
         };
         if let Some(schema) = schema.filter(|schema| *schema != home) {
             let message = format!("extension \"{name}\" is in schema \"{home}\", not \"{schema}\"");
             report(message, &format!("Do not qualify the names of its objects with \"{schema}\"."));
         }
-        let description = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
-        let (_, built_in, _) = description.copied().unwrap_or_default();
         if let Some(version) = version.filter(|version| *version != built_in) {
             let message =
                 format!("extension \"{name}\" has version \"{built_in}\", not \"{version}\"");
             report(message, "Each has one version.");
         }
+        Ok(())
     }
 
     pub(crate) fn update_extension(&mut self, name: &str) -> Result<(), PlanError> {
-        if extension(name).is_none() {
+        if BuiltInExtension::named(name).is_none() {
             let message = format!("extension \"{name}\" does not exist");
             return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
         }
@@ -99,21 +93,18 @@ impl Ddl<'_> {
 
     pub(crate) fn drop_extensions(&mut self, command: &Drop) -> Result<(), PlanError> {
         for name in &command.names {
-            let name_of_type = name.name.as_str();
-            let created = extension(name_of_type);
-            if OPTIONAL_EXTENSIONS.contains(&name_of_type)
-                && let Some(oid) = created.filter(|it| self.catalog.has_extension(*it))
-            {
-                self.refuse_used_type(name_of_type)?;
-                self.refuse_used_class(name_of_type)?;
-                self.catalog.remove_extension(oid);
-                continue;
-            }
-            if created.is_some() && !OPTIONAL_EXTENSIONS.contains(&name_of_type) {
+            let extension = BuiltInExtension::named(&name.name);
+            if extension.is_some_and(|it| !it.is_optional) {
                 return Err(PlanError::unsupported(
                     format!("extension \"{}\" cannot be dropped", name.name),
                     "It is part of every database.",
                 ));
+            }
+            if let Some(created) = extension.filter(|it| self.catalog.has_extension(it.oid)) {
+                self.refuse_used_type(created.name)?;
+                self.refuse_used_class(created.name)?;
+                self.catalog.remove_extension(created.oid);
+                continue;
             }
             let message = format!("extension \"{}\" does not exist", name.name);
             if !command.if_exists {

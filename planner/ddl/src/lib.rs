@@ -513,8 +513,7 @@ impl<'a> Ddl<'a> {
             }
             DdlCommand::CreateExtensionWith { name, if_not_exists, schema, version } => {
                 self.create_extension(name, *if_not_exists)?;
-                self.report_other_options(name, schema.as_deref(), version.as_deref());
-                Ok(())
+                self.report_other_options(name, schema.as_deref(), version.as_deref())
             }
             DdlCommand::UpdateExtension { name } => self.update_extension(name),
             DdlCommand::DropAbsent { tag, names } => {

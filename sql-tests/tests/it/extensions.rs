@@ -82,3 +82,17 @@ fn the_catalogs_agree_on_which_extensions_are_installed() -> Result<()> {
     assert_eq!(names(installed)?, available);
     Ok(())
 }
+
+#[test]
+fn each_extension_is_listed_in_its_schema() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE EXTENSION hstore")?;
+    let listed = "SELECT concat_ws(' ', extname, extnamespace::regnamespace, extrelocatable)
+        FROM pg_extension ORDER BY extname";
+    let rows: Vec<_> = client.simple(listed)?.text().into_iter().flatten().flatten().collect();
+    let expected =
+        ["cortex cortex f", "hstore public t", "plpgsql pg_catalog f", "vector public t"];
+    assert_eq!(rows, expected);
+    Ok(())
+}

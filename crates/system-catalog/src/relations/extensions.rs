@@ -6,7 +6,8 @@
 use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
-    edit::{self, CORTEX, EXTENSION_DESCRIPTIONS, OPTIONAL_EXTENSIONS, SUPERUSER, class},
+    built_in_extensions::{BUILT_IN_EXTENSIONS, BuiltInExtension},
+    edit::{self, CORTEX, OPTIONAL_EXTENSIONS, SUPERUSER, class},
     schema_objects::{ObjectDefinition, Template},
 };
 use cortex_shard_api::{
@@ -82,49 +83,45 @@ const SEARCH_TEMPLATE: Oid = Oid(3764);
 const CAST: Oid = Oid(2605);
 
 fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    rows.push_text(include_str!("facts/pg_extension.tsv"), |fields| {
-        fields.get(1).is_some_and(|name| *name != "vector")
-    })?;
-    let optional = OPTIONAL.iter().filter(|(name, ..)| is_installed(source.catalog, name));
-    let optional = optional.map(|(name, ..)| (oid_of(source.catalog, name), *name));
-    let others = optional.map(|(extension, name)| (extension, name, "public", true));
-    let others = others.chain([(CORTEX_EXTENSION, "cortex", "cortex", false)]);
-    for (extension, name, schema, is_relocatable) in others {
-        let version = EXTENSION_DESCRIPTIONS.iter().find(|(known, ..)| *known == name);
-        let schema = source.catalog.schema_by_name(schema).map_or(CORTEX, |schema| schema.oid);
+    let catalog = source.catalog;
+    let installed = BUILT_IN_EXTENSIONS.into_iter().filter(|it| is_installed(catalog, it.name));
+    for BuiltInExtension { name, version, schema, .. } in installed {
+        let is_relocatable = schema == "public";
+        // A dump tool fails if the schema of an extension does not exist, and `public` can be dropped.
+        let schema = catalog.schema_by_name(schema).map_or(CORTEX, |schema| schema.oid);
         rows.push([
-            ("oid", oid(extension)),
+            ("oid", oid(oid_of(catalog, name))),
             ("extname", text(name)),
             ("extowner", oid(SUPERUSER)),
             ("extnamespace", oid(schema)),
             ("extrelocatable", Datum::Bool(is_relocatable)),
-            ("extversion", text(version.map_or("", |(_, version, _)| version))),
+            ("extversion", text(version)),
         ]);
     }
     Ok(())
 }
 
 fn pg_available_extensions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (name, version, comment) in EXTENSION_DESCRIPTIONS {
+    for BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
         let is_installed = is_installed(source.catalog, name);
         rows.push([
             ("name", text(name)),
             ("default_version", text(version)),
             ("installed_version", if is_installed { text(version) } else { Datum::Null }),
-            ("comment", text(comment)),
+            ("comment", text(description)),
         ]);
     }
     Ok(())
 }
 
 fn pg_available_extension_versions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for (name, version, comment) in EXTENSION_DESCRIPTIONS {
+    for BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
         rows.push([
             ("name", text(name)),
             ("version", text(version)),
             ("installed", Datum::Bool(is_installed(source.catalog, name))),
             ("superuser", Datum::Bool(true)),
-            ("comment", text(comment)),
+            ("comment", text(description)),
         ]);
     }
     Ok(())
@@ -135,7 +132,7 @@ fn is_installed(catalog: &Catalog, name: &str) -> bool {
     !OPTIONAL_EXTENSIONS.contains(&name) || edit::extension(name) == Some(oid_of(catalog, name))
 }
 
-/// Returns the OID of an optional extension.
+/// Returns the OID that the catalogs show for an extension.
 fn oid_of(catalog: &Catalog, name: &str) -> Oid {
     let known = edit::extension(name).unwrap_or(Oid::INVALID);
     let Some((_, unused, words)) = OPTIONAL.iter().find(|(other, ..)| *other == name) else {
