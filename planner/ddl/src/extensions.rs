@@ -15,6 +15,9 @@ use cortex_sql_parser::ddl::Drop;
 
 use super::{Ddl, DdlNotice, inverted_index::extensions_of};
 
+/// Each extension that requires another, with that other.
+const REQUIREMENTS: [(&str, &str); 1] = [("earthdistance", "cube")];
+
 fn still_used(extension: &str) -> PlanError {
     let message = format!("cannot drop extension {extension} because other objects depend on it");
     PlanError::new(PlanErrorKind::DependentObjects, message)
@@ -39,6 +42,9 @@ impl Ddl<'_> {
         let BuiltInExtension { oid, description, is_optional, .. } = available(name)?;
         if is_optional && !self.catalog.has_extension(oid) {
             self.catalog.put_extension(oid, Some(description));
+            for (_, required) in REQUIREMENTS.iter().filter(|it| it.0 == name) {
+                self.ensure_extension(required)?;
+            }
             return Ok(());
         }
         let message = format!("extension \"{name}\" already exists");
@@ -91,44 +97,70 @@ impl Ddl<'_> {
         Ok(())
     }
 
+    /// Returns the extension of this name, unless it is optional and has not been created.
+    pub(crate) fn present_extension(&self, name: &str) -> Option<BuiltInExtension> {
+        BuiltInExtension::named(name)
+            .filter(|it| !it.is_optional || self.catalog.has_extension(it.oid))
+    }
+
     pub(crate) fn drop_extensions(&mut self, command: &Drop) -> Result<(), PlanError> {
-        for name in &command.names {
-            let extension = BuiltInExtension::named(&name.name);
-            if extension.is_some_and(|it| !it.is_optional) {
+        for name in command.names.iter().map(|it| it.name.as_str()) {
+            let Some(extension) = self.present_extension(name) else {
+                let message = format!("extension \"{name}\" does not exist");
+                if !command.if_exists {
+                    return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
+                }
+                self.notice("00000", format!("{message}, skipping"));
+                continue;
+            };
+            if extension.schema != "public" {
                 return Err(PlanError::unsupported(
-                    format!("extension \"{}\" cannot be dropped", name.name),
+                    format!("extension \"{name}\" cannot be dropped"),
                     "It is part of every database.",
                 ));
             }
-            if let Some(created) = extension.filter(|it| self.catalog.has_extension(it.oid)) {
-                self.refuse_used_type(created.name)?;
-                self.refuse_used_class(created.name)?;
-                self.catalog.remove_extension(created.oid);
-                continue;
+            self.refuse_used_type(name)?;
+            self.refuse_used_class(name)?;
+            self.refuse_required(name, command)?;
+            self.catalog.remove_extension(extension.oid);
+            // `pg_restore --clean` and reversed migrations drop `vector`.
+            if !extension.is_optional {
+                self.notice("00000", format!("extension \"{name}\" is part of every database"));
             }
-            let message = format!("extension \"{}\" does not exist", name.name);
-            if !command.if_exists {
-                return Err(PlanError::new(PlanErrorKind::UndefinedObject, message));
-            }
-            self.notice("00000", format!("{message}, skipping"));
         }
         Ok(())
     }
 
     /// Creates the extensions that the indexes of a restored table need.
     pub(crate) fn restore_extensions(&mut self, table: &Table) -> Result<(), PlanError> {
-        for name in table.descriptor.public_indexes().flat_map(|it| extensions_of(table, it)) {
-            if !self.catalog.has_extension_named(name) {
-                self.create_extension(name, false)?;
-            }
+        let mut names = table.descriptor.public_indexes().flat_map(|it| extensions_of(table, it));
+        names.try_for_each(|name| self.ensure_extension(name))
+    }
+
+    fn ensure_extension(&mut self, name: &str) -> Result<(), PlanError> {
+        match self.catalog.has_extension_named(name) {
+            true => Ok(()),
+            false => self.create_extension(name, false),
         }
-        Ok(())
+    }
+
+    /// Fails with 2BP01 if an extension that the command leaves requires this one.
+    fn refuse_required(&self, extension: &str, command: &Drop) -> Result<(), PlanError> {
+        let remains = |name: &str| {
+            self.catalog.has_extension_named(name) && command.names.iter().all(|it| it.name != name)
+        };
+        let dependent = REQUIREMENTS.iter().find(|it| it.1 == extension && remains(it.0));
+        let Some((dependent, _)) = dependent else { return Ok(()) };
+        Err(still_used(extension)
+            .with_detail(format!("extension {dependent} depends on extension {extension}"))
+            .with_hint(format!("Drop {dependent} first.")))
     }
 
     /// Fails with 2BP01 if an index has an operator class of this extension.
     fn refuse_used_class(&self, extension: &str) -> Result<(), PlanError> {
         let uses = |table: &Table, index: &IndexDescriptor| {
             extensions_of(table, index).contains(&extension)
+                || extension == "bloom" && table.declared_method(index.oid) == Some(extension)
         };
         let mut tables = self.catalog.tables.values();
         let used =
@@ -138,20 +170,21 @@ impl Ddl<'_> {
         Err(still_used(extension).with_detail(detail).with_hint("Drop the indexes first."))
     }
 
-    /// Fails with 2BP01 if a column has the type that this extension provides.
+    /// Fails with 2BP01 if a column has a type that this extension provides.
     fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
         let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
             SqlType::Earth => matches!(extension, "cube" | "earthdistance"),
+            ty if ty.is_vector() => extension == "vector",
+            ty if ty.is_of_ltree() => extension == "ltree",
             ty => ty.sql_name() == extension,
         };
         let used = self.catalog.tables.values().find_map(|table| {
             let mut columns = table.descriptor.live_columns();
             let (_, column) = columns.find(|(_, column)| is_of(column.ty.ty))?;
-            Some((column.name.clone(), table.descriptor.name.clone()))
+            let (ty, table) = (column.ty.ty.sql_name(), &table.descriptor.name);
+            Some(format!("column {} of table {table} depends on type {ty}", column.name))
         });
-        let Some((column, table)) = used else { return Ok(()) };
-        Err(still_used(extension)
-            .with_detail(format!("column {column} of table {table} depends on type {extension}"))
-            .with_hint("Drop the columns first."))
+        let Some(detail) = used else { return Ok(()) };
+        Err(still_used(extension).with_detail(detail).with_hint("Drop the columns first."))
     }
 }

@@ -1,7 +1,24 @@
-//! Tests of CREATE and ALTER EXTENSION, whose extensions are built into the server.
+//! Tests of CREATE, ALTER and DROP EXTENSION, whose extensions are built into the server.
 
 use anyhow::Result;
-use cortex_sql_tests::{CortexServer, client::ClientError};
+use cortex_sql_tests::{
+    CortexServer,
+    client::{Client, ClientError, Target},
+};
+
+use crate::{
+    clients::is_installed,
+    dump::{dump, restore},
+    locks::value,
+};
+
+/// Runs each statement, which must fail with its SQLSTATE or succeed if that is empty.
+fn expect_codes(client: &mut Client, cases: &[(&str, &str)]) {
+    for (sql, code) in cases {
+        let error = client.simple(sql).err();
+        assert_eq!(error.as_ref().map_or(Some(""), ClientError::code), Some(*code), "{sql}");
+    }
+}
 
 #[test]
 fn a_schema_or_version_without_effect_is_reported() -> Result<()> {
@@ -94,5 +111,105 @@ fn each_extension_is_listed_in_its_schema() -> Result<()> {
     let expected =
         ["cortex cortex f", "hstore public t", "plpgsql pg_catalog f", "vector public t"];
     assert_eq!(rows, expected);
+    Ok(())
+}
+
+#[test]
+fn an_extension_is_dropped_only_after_its_dependents() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let cases = [
+        ("CREATE EXTENSION bloom; CREATE EXTENSION ltree", ""),
+        ("CREATE EXTENSION earthdistance CASCADE", ""),
+        ("CREATE TABLE t (id int, v halfvec(2), q lquery); CREATE INDEX ON t USING bloom (id)", ""),
+        ("DROP EXTENSION vector", "2BP01"),
+        ("DROP EXTENSION ltree", "2BP01"),
+        ("DROP EXTENSION bloom", "2BP01"),
+        ("DROP EXTENSION cube", "2BP01"),
+        ("DROP TABLE t", ""),
+        ("DROP EXTENSION vector, ltree, bloom, cube, earthdistance", ""),
+        ("DROP EXTENSION cube", "42704"),
+        ("DROP EXTENSION plpgsql", "0A000"),
+        ("DROP EXTENSION cortex", "0A000"),
+        ("SELECT '[1]'::vector", ""),
+    ];
+    expect_codes(&mut server.connect()?, &cases);
+    Ok(())
+}
+
+#[test]
+fn a_comment_needs_the_privilege_to_create_and_a_drop_needs_the_owner() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    server.connect()?.simple("CREATE ROLE owner; CREATE ROLE maker; CREATE ROLE reader")?;
+    server.connect()?.simple("CREATE DATABASE b OWNER owner")?;
+    let cases = [
+        ("CREATE EXTENSION hstore; GRANT CREATE ON DATABASE b TO maker", ""),
+        ("SET ROLE reader", ""),
+        ("COMMENT ON EXTENSION hstore IS 'pairs'", "42501"),
+        ("DROP EXTENSION IF EXISTS absent, citext", ""),
+        ("DROP EXTENSION IF EXISTS absent, hstore", "42501"),
+        ("DROP EXTENSION vector", "42501"),
+        ("SET ROLE maker", ""),
+        ("COMMENT ON EXTENSION hstore IS 'pairs'", ""),
+        ("DROP EXTENSION hstore", "42501"),
+        ("SET ROLE owner", ""),
+        ("DROP EXTENSION hstore", ""),
+    ];
+    let target = Target { database: "b".into(), ..server.target.clone() };
+    expect_codes(&mut Client::connect(&target)?, &cases);
+    Ok(())
+}
+
+#[test]
+fn the_owner_of_a_database_restores_a_dump_over_its_contents() -> Result<()> {
+    if !is_installed("pg_dump") {
+        return Ok(());
+    }
+    let server = CortexServer::start(1)?;
+    server.connect()?.simple("CREATE USER app")?;
+    server.connect()?.simple("CREATE DATABASE b OWNER app")?;
+    let target = Target { user: "app".into(), database: "b".into(), ..server.target.clone() };
+    let mut client = Client::connect(&target)?;
+    client.simple(
+        "CREATE EXTENSION vector; CREATE EXTENSION citext; CREATE EXTENSION earthdistance CASCADE;
+         CREATE TABLE t (name citext PRIMARY KEY, body text, v vector(2));
+         CREATE INDEX ON t USING bm25 (body) WITH (text_config = 'simple');
+         INSERT INTO t VALUES ('Ann', 'text', '[1,2]')",
+    )?;
+    for options in [&["--clean"][..], &["--clean", "--if-exists"]] {
+        let saved = dump(&target, options)?;
+        client.simple("DELETE FROM t")?;
+        restore(&target, &saved)?;
+        assert_eq!(value(&mut client, "SELECT v FROM t WHERE name = 'ann'")?, "[1,2]");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_database_without_the_schema_public_is_dumped() -> Result<()> {
+    if !is_installed("pg_dump") {
+        return Ok(());
+    }
+    let changes = [
+        "DROP SCHEMA public; CREATE SCHEMA app",
+        "ALTER SCHEMA public RENAME TO app",
+        "ALTER SCHEMA public RENAME TO app; CREATE SCHEMA public",
+    ];
+    for (change, is_first) in changes.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+        let (server, copy) = (CortexServer::start(1)?, CortexServer::start(1)?);
+        let mut target = server.target.clone();
+        if !is_first {
+            server.connect()?.simple("CREATE DATABASE b")?;
+            target.database = "b".into();
+        }
+        Client::connect(&target)?.simple(&format!(
+            "{change}; CREATE EXTENSION citext;
+             CREATE TABLE app.t (name citext PRIMARY KEY, v vector(2));
+             CREATE INDEX ON app.t USING hnsw (v vector_cosine_ops);
+             INSERT INTO app.t VALUES ('Ann', '[1,2]')"
+        ))?;
+        restore(&copy.target, &dump(&target, &[])?)?;
+        let found = value(&mut copy.connect()?, "SELECT v FROM app.t WHERE name = 'ann'")?;
+        assert_eq!(found, "[1,2]", "{change}");
+    }
     Ok(())
 }

@@ -7,7 +7,7 @@ use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
     built_in_extensions::{BUILT_IN_EXTENSIONS, BuiltInExtension},
-    edit::{self, CORTEX, OPTIONAL_EXTENSIONS, SUPERUSER, class},
+    edit::{self, CORTEX, OPTIONAL_EXTENSIONS, PUBLIC, SUPERUSER, class},
     schema_objects::{ObjectDefinition, Template},
 };
 use cortex_shard_api::{
@@ -87,13 +87,13 @@ fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
     let installed = BUILT_IN_EXTENSIONS.into_iter().filter(|it| is_installed(catalog, it.name));
     for BuiltInExtension { name, version, schema, .. } in installed {
         let is_relocatable = schema == "public";
-        // A dump tool fails if the schema of an extension does not exist, and `public` can be dropped.
-        let schema = catalog.schema_by_name(schema).map_or(CORTEX, |schema| schema.oid);
+        // `Rows` replaces the OID of `public`, as it does for the extension's objects.
+        let schema = catalog.schema_by_name(schema).filter(|_| !is_relocatable);
         rows.push([
             ("oid", oid(oid_of(catalog, name))),
             ("extname", text(name)),
             ("extowner", oid(SUPERUSER)),
-            ("extnamespace", oid(schema)),
+            ("extnamespace", oid(schema.map_or(PUBLIC, |it| it.oid))),
             ("extrelocatable", Datum::Bool(is_relocatable)),
             ("extversion", text(version)),
         ]);

@@ -3,7 +3,10 @@
 use std::net::IpAddr;
 
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
-use cortex_planner::catalog::{Catalog, edit::PUBLIC};
+use cortex_planner::catalog::{
+    Catalog,
+    edit::{PG_CATALOG, PUBLIC},
+};
 use cortex_shard_api::{
     Datum, Oid, SqlType, TypeMod, ValueError, ValueErrorKind,
     value::{self, ArrayValue, ValueSettings, arrow::array_from_datums, inet::Inet},
@@ -16,7 +19,7 @@ pub struct Rows {
     facts: &'static RelationFacts,
     /// The current database's name, which most information_schema views have as a column.
     database: String,
-    /// OID of this database's schema `public`. Built-in objects name that of the first database.
+    /// The schema of extensions in this database. Built-in objects name `public` of the first one.
     public: Oid,
     columns: Vec<Vec<Datum>>,
     count: usize,
@@ -29,7 +32,7 @@ impl Rows {
         Rows {
             facts,
             database,
-            public: catalog.schema_by_name("public").map_or(PUBLIC, |schema| schema.oid),
+            public: extension_schema(catalog),
             columns: facts.columns.iter().map(|_| Vec::new()).collect(),
             count: 0,
         }
@@ -92,6 +95,16 @@ impl Rows {
         RecordBatch::try_new_with_options(schema, arrays, &options)
             .map_err(|error| ValueError::new(ValueErrorKind::Internal, error.to_string()))
     }
+}
+
+/// Returns the schema in which the objects of extensions are listed. `public` can be renamed or
+/// dropped, and a dump tool fails if the schema of an object does not exist.
+fn extension_schema(catalog: &Catalog) -> Oid {
+    // Users' objects in the first database have this OID too, so it must not be replaced there.
+    if catalog.schemas.contains_key(&PUBLIC) {
+        return PUBLIC;
+    }
+    catalog.schema_by_name("public").map_or(PG_CATALOG, |schema| schema.oid)
 }
 
 /// A value from its text, `\N` for NULL.

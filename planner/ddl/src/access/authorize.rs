@@ -50,6 +50,10 @@ fn signature_types(routine: &Routine) -> impl Iterator<Item = Oid> {
     routine.signature_types().filter_map(|(ty, domain)| own_type(ty, domain))
 }
 
+fn not_extension_owner(name: &str) -> PlanError {
+    denied(format!("must be owner of extension {name}"))
+}
+
 impl Ddl<'_> {
     pub(crate) fn authorize(&self, command: &DdlCommand) -> Result<(), PlanError> {
         let authority = self.authority();
@@ -107,8 +111,12 @@ impl Ddl<'_> {
             | DdlCommand::CreateExtensionWith { .. }
             | DdlCommand::UpdateExtension { .. } => may_create(),
             DdlCommand::Drop(drop) if drop.kind == ObjectKind::Extension => {
-                let name = drop.names.first().map_or("", |it| &it.name);
-                Err(denied(format!("must be owner of extension {name}")))
+                let present = drop.names.iter().find_map(|it| self.present_extension(&it.name));
+                let Some(extension) = present else { return Ok(()) };
+                authority.require_owner(self.catalog.current_database()).map_err(|_| {
+                    not_extension_owner(extension.name)
+                        .with_hint("The owner of the database may drop its extensions.")
+                })
             }
             DdlCommand::Drop(drop) => drop.names.iter().try_for_each(|name| {
                 let Some(oid) = self.find(drop.kind, name)? else { return Ok(()) };
@@ -206,9 +214,11 @@ impl Ddl<'_> {
             }
             CommentTarget::Statistics(name) => self.own_statistics(name).map(drop),
             CommentTarget::Role(name) => self.require_role_change(self.role(name)?, false),
-            CommentTarget::Extension(name) => {
-                Err(denied(format!("must be owner of extension {name}")))
-            }
+            // A dump comments on each extension, so a role that may create one needs this too.
+            CommentTarget::Extension(name) => self
+                .authority()
+                .require(self.catalog.current_database(), Privileges::CREATE)
+                .map_err(|_| not_extension_owner(name)),
         }
     }
 
