@@ -1,6 +1,8 @@
 //! The extensions that the server provides. Their objects are part of every database.
 
-use cortex_shard_api::Oid;
+use cortex_shard_api::{Oid, SqlType};
+
+use crate::Table;
 
 #[derive(Clone, Copy, Debug)]
 pub struct BuiltInExtension {
@@ -13,11 +15,45 @@ pub struct BuiltInExtension {
     /// True if the catalogs list it only once it is created or used. Dump tools record every listed
     /// extension and require it on the target server.
     pub is_optional: bool,
+    /// The name of the extension that it requires.
+    pub requires: Option<&'static str>,
 }
 
 impl BuiltInExtension {
     pub fn named(name: &str) -> Option<Self> {
         BUILT_IN_EXTENSIONS.into_iter().find(|it| it.name == name)
+    }
+
+    /// Returns the name of the extension that provides a type, or the elements of an array type.
+    pub fn name_for_type(ty: SqlType) -> Option<&'static str> {
+        Some(match ty.element().unwrap_or(ty) {
+            SqlType::Citext => "citext",
+            SqlType::Hstore => "hstore",
+            SqlType::Cube => "cube",
+            SqlType::Earth => "earthdistance",
+            ty if ty.is_of_ltree() => "ltree",
+            ty if ty.is_vector() => "vector",
+            _ => return None,
+        })
+    }
+
+    /// Returns the extensions that require this one.
+    pub fn dependents(self) -> impl Iterator<Item = Self> {
+        BUILT_IN_EXTENSIONS.into_iter().filter(move |it| it.requires == Some(self.name))
+    }
+
+    /// False for an extension that has a system schema, and so is a part of the server itself.
+    pub fn is_in_public(self) -> bool {
+        self.schema == "public"
+    }
+
+    /// True if an index was declared with the access method that has this extension's name.
+    pub fn is_method_of(self, table: &Table, index: Oid) -> bool {
+        table.declared_method(index) == Some(self.name)
+    }
+
+    const fn requiring(self, name: &'static str) -> Self {
+        Self { requires: Some(name), ..self }
     }
 
     const fn always_in(self, schema: &'static str) -> Self {
@@ -33,7 +69,15 @@ const fn extension(
     description: &'static str,
 ) -> BuiltInExtension {
     let oid = Oid(oid);
-    BuiltInExtension { name, oid, version, description, schema: "public", is_optional: true }
+    BuiltInExtension {
+        name,
+        oid,
+        version,
+        description,
+        schema: "public",
+        is_optional: true,
+        requires: None,
+    }
 }
 
 const N_EXTENSIONS: usize = 19;
@@ -74,7 +118,8 @@ pub const BUILT_IN_EXTENSIONS: [BuiltInExtension; N_EXTENSIONS] = [
         9_076_000,
         "1.1",
         "calculate great-circle distances on the surface of the Earth",
-    ),
+    )
+    .requiring("cube"),
     extension("bloom", 9_077_000, "1.0", "bloom access method - signature file based index"),
     extension("pg_textsearch", 9_080_000, "1.0", "BM25 ranking of text"),
     extension("citus", 9_090_000, "13.0", "functions and views of Citus for sharding tables"),

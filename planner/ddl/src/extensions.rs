@@ -15,9 +15,6 @@ use cortex_sql_parser::ddl::Drop;
 
 use super::{Ddl, DdlNotice, inverted_index::extensions_of};
 
-/// Each extension that requires another, with that other.
-const REQUIREMENTS: [(&str, &str); 1] = [("earthdistance", "cube")];
-
 fn still_used(extension: &str) -> PlanError {
     let message = format!("cannot drop extension {extension} because other objects depend on it");
     PlanError::new(PlanErrorKind::DependentObjects, message)
@@ -39,13 +36,10 @@ impl Ddl<'_> {
         name: &str,
         if_not_exists: bool,
     ) -> Result<(), PlanError> {
-        let BuiltInExtension { oid, description, is_optional, .. } = available(name)?;
+        let BuiltInExtension { oid, description, is_optional, requires, .. } = available(name)?;
         if is_optional && !self.catalog.has_extension(oid) {
             self.catalog.put_extension(oid, Some(description));
-            for (_, required) in REQUIREMENTS.iter().filter(|it| it.0 == name) {
-                self.ensure_extension(required)?;
-            }
-            return Ok(());
+            return requires.map_or(Ok(()), |required| self.ensure_extension(required));
         }
         let message = format!("extension \"{name}\" already exists");
         if if_not_exists {
@@ -113,15 +107,15 @@ impl Ddl<'_> {
                 self.notice("00000", format!("{message}, skipping"));
                 continue;
             };
-            if extension.schema != "public" {
+            if !extension.is_in_public() {
                 return Err(PlanError::unsupported(
                     format!("extension \"{name}\" cannot be dropped"),
                     "It is part of every database.",
                 ));
             }
-            self.refuse_used_type(name)?;
-            self.refuse_used_class(name)?;
-            self.refuse_required(name, command)?;
+            self.refuse_used_type(extension)?;
+            self.refuse_used_class(extension)?;
+            self.refuse_required(extension, command)?;
             self.catalog.remove_extension(extension.oid);
             // `pg_restore --clean` and reversed migrations drop `vector`.
             if !extension.is_optional {
@@ -145,38 +139,42 @@ impl Ddl<'_> {
     }
 
     /// Fails with 2BP01 if an extension that the command leaves requires this one.
-    fn refuse_required(&self, extension: &str, command: &Drop) -> Result<(), PlanError> {
-        let remains = |name: &str| {
-            self.catalog.has_extension_named(name) && command.names.iter().all(|it| it.name != name)
+    fn refuse_required(
+        &self,
+        extension: BuiltInExtension,
+        command: &Drop,
+    ) -> Result<(), PlanError> {
+        let remains = |other: &BuiltInExtension| {
+            self.catalog.has_extension(other.oid)
+                && command.names.iter().all(|it| it.name != other.name)
         };
-        let dependent = REQUIREMENTS.iter().find(|it| it.1 == extension && remains(it.0));
-        let Some((dependent, _)) = dependent else { return Ok(()) };
+        let Some(dependent) = extension.dependents().find(remains) else { return Ok(()) };
+        let (dependent, extension) = (dependent.name, extension.name);
         Err(still_used(extension)
             .with_detail(format!("extension {dependent} depends on extension {extension}"))
             .with_hint(format!("Drop {dependent} first.")))
     }
 
     /// Fails with 2BP01 if an index has an operator class of this extension.
-    fn refuse_used_class(&self, extension: &str) -> Result<(), PlanError> {
+    fn refuse_used_class(&self, extension: BuiltInExtension) -> Result<(), PlanError> {
+        let name = extension.name;
         let uses = |table: &Table, index: &IndexDescriptor| {
-            extensions_of(table, index).contains(&extension)
-                || extension == "bloom" && table.declared_method(index.oid) == Some(extension)
+            extensions_of(table, index).contains(&name) || extension.is_method_of(table, index.oid)
         };
         let mut tables = self.catalog.tables.values();
         let used =
             tables.find_map(|it| it.descriptor.public_indexes().find(|index| uses(it, index)));
         let Some(index) = used else { return Ok(()) };
-        let detail = format!("index {} depends on an operator class of {extension}", index.name);
-        Err(still_used(extension).with_detail(detail).with_hint("Drop the indexes first."))
+        let detail = format!("index {} depends on an operator class of {name}", index.name);
+        Err(still_used(name).with_detail(detail).with_hint("Drop the indexes first."))
     }
 
-    /// Fails with 2BP01 if a column has a type that this extension provides.
-    fn refuse_used_type(&self, extension: &str) -> Result<(), PlanError> {
-        let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
-            SqlType::Earth => matches!(extension, "cube" | "earthdistance"),
-            ty if ty.is_vector() => extension == "vector",
-            ty if ty.is_of_ltree() => extension == "ltree",
-            ty => ty.sql_name() == extension,
+    /// Fails with 2BP01 if a column has a type of this extension, or of one that requires it.
+    fn refuse_used_type(&self, extension: BuiltInExtension) -> Result<(), PlanError> {
+        let is_of = |ty: SqlType| {
+            BuiltInExtension::name_for_type(ty).is_some_and(|name| {
+                name == extension.name || extension.dependents().any(|it| it.name == name)
+            })
         };
         let used = self.catalog.tables.values().find_map(|table| {
             let mut columns = table.descriptor.live_columns();
@@ -185,6 +183,6 @@ impl Ddl<'_> {
             Some(format!("column {} of table {table} depends on type {ty}", column.name))
         });
         let Some(detail) = used else { return Ok(()) };
-        Err(still_used(extension).with_detail(detail).with_hint("Drop the columns first."))
+        Err(still_used(extension.name).with_detail(detail).with_hint("Drop the columns first."))
     }
 }

@@ -9,14 +9,17 @@ use cortex_sql_tests::{
 use crate::{
     clients::is_installed,
     dump::{dump, restore},
+    large_objects::code,
     locks::value,
 };
 
 /// Runs each statement, which must fail with its SQLSTATE or succeed if that is empty.
 fn expect_codes(client: &mut Client, cases: &[(&str, &str)]) {
-    for (sql, code) in cases {
-        let error = client.simple(sql).err();
-        assert_eq!(error.as_ref().map_or(Some(""), ClientError::code), Some(*code), "{sql}");
+    for (sql, expected) in cases {
+        match *expected {
+            "" => drop(client.simple(sql).expect(sql)),
+            _ => assert_eq!(code(client, sql), *expected, "{sql}"),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
     built_in_extensions::{BUILT_IN_EXTENSIONS, BuiltInExtension},
-    edit::{self, CORTEX, OPTIONAL_EXTENSIONS, PUBLIC, SUPERUSER, class},
+    edit::{self, CORTEX, PUBLIC, SUPERUSER, class},
     schema_objects::{ObjectDefinition, Template},
 };
 use cortex_shard_api::{
@@ -84,13 +84,13 @@ const CAST: Oid = Oid(2605);
 
 fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
     let catalog = source.catalog;
-    let installed = BUILT_IN_EXTENSIONS.into_iter().filter(|it| is_installed(catalog, it.name));
-    for BuiltInExtension { name, version, schema, .. } in installed {
-        let is_relocatable = schema == "public";
+    for extension @ BuiltInExtension { name, version, schema, .. } in BUILT_IN_EXTENSIONS {
+        let Some(listed) = listed_oid(catalog, extension) else { continue };
+        let is_relocatable = extension.is_in_public();
         // `Rows` replaces the OID of `public`, as it does for the extension's objects.
         let schema = catalog.schema_by_name(schema).filter(|_| !is_relocatable);
         rows.push([
-            ("oid", oid(oid_of(catalog, name))),
+            ("oid", oid(listed)),
             ("extname", text(name)),
             ("extowner", oid(SUPERUSER)),
             ("extnamespace", oid(schema.map_or(PUBLIC, |it| it.oid))),
@@ -102,8 +102,8 @@ fn pg_extension(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> 
 }
 
 fn pg_available_extensions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
-        let is_installed = is_installed(source.catalog, name);
+    for extension @ BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
+        let is_installed = listed_oid(source.catalog, extension).is_some();
         rows.push([
             ("name", text(name)),
             ("default_version", text(version)),
@@ -115,11 +115,11 @@ fn pg_available_extensions(source: &Source<'_>, rows: &mut Rows) -> Result<(), V
 }
 
 fn pg_available_extension_versions(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
-    for BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
+    for extension @ BuiltInExtension { name, version, description, .. } in BUILT_IN_EXTENSIONS {
         rows.push([
             ("name", text(name)),
             ("version", text(version)),
-            ("installed", Datum::Bool(is_installed(source.catalog, name))),
+            ("installed", Datum::Bool(listed_oid(source.catalog, extension).is_some())),
             ("superuser", Datum::Bool(true)),
             ("comment", text(description)),
         ]);
@@ -127,23 +127,18 @@ fn pg_available_extension_versions(source: &Source<'_>, rows: &mut Rows) -> Resu
     Ok(())
 }
 
-/// Returns true if the extension is listed as installed in the database.
-fn is_installed(catalog: &Catalog, name: &str) -> bool {
-    !OPTIONAL_EXTENSIONS.contains(&name) || edit::extension(name) == Some(oid_of(catalog, name))
+/// Returns the OID of an extension that is listed as installed in the database.
+fn listed_oid(catalog: &Catalog, extension: BuiltInExtension) -> Option<Oid> {
+    Some(oid_of(catalog, extension)).filter(|it| !extension.is_optional || *it == extension.oid)
 }
 
 /// Returns the OID that the catalogs show for an extension.
-fn oid_of(catalog: &Catalog, name: &str) -> Oid {
-    let known = edit::extension(name).unwrap_or(Oid::INVALID);
+fn oid_of(catalog: &Catalog, extension: BuiltInExtension) -> Oid {
+    let BuiltInExtension { name, oid: known, .. } = extension;
     let Some((_, unused, words)) = OPTIONAL.iter().find(|(other, ..)| *other == name) else {
         return known;
     };
-    let is_of = |ty: SqlType| match ty.element().unwrap_or(ty) {
-        SqlType::Citext => name == "citext",
-        SqlType::Hstore => name == "hstore",
-        ty if ty.yields_to_users() => name == extension_of(ty.oid()),
-        ty => ty.is_vector() && name == "vector",
-    };
+    let is_of = |ty: SqlType| BuiltInExtension::name_for_type(ty) == Some(name);
     // The type `tsvector` and its functions are built in.
     let mentions =
         |sql: &str| words.iter().any(|word| sql.split("tsvector").any(|it| it.contains(word)));
@@ -156,7 +151,7 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
                 .values()
                 .any(|it| registry::yielding_extension(&it.name) == Some(name))
     };
-    let is_required = name == "cube" && is_installed(catalog, "earthdistance");
+    let is_required = extension.dependents().any(|it| listed_oid(catalog, it).is_some());
     if !is_required && !catalog.has_extension(known) && has_same_name() {
         return *unused;
     }
@@ -164,12 +159,7 @@ fn oid_of(catalog: &Catalog, name: &str) -> Oid {
         table.descriptor.live_columns().any(|(_, column)| is_of(column.ty.ty))
             || table.columns.iter().filter_map(|it| it.default.as_ref()).any(|it| mentions(&it.sql))
             || (name == "vector" && table.descriptor.indexes.iter().any(|it| it.vector().is_some()))
-            || name == "bloom"
-                && table
-                    .descriptor
-                    .indexes
-                    .iter()
-                    .any(|it| table.declared_method(it.oid) == Some(name))
+            || table.descriptor.indexes.iter().any(|it| extension.is_method_of(table, it.oid))
             || name == "pg_trgm"
                 && table.index_options.values().flatten().any(|it| it.1.ends_with("_trgm_ops"))
             || table.descriptor.indexes.iter().flat_map(|it| &it.expressions).any(|it| {
@@ -206,15 +196,11 @@ fn extension_of(object: u32) -> &'static str {
     let is_of = |name: &&str| {
         edit::extension(name).is_some_and(|first| (first.0..first.0 + 1_000).contains(&object))
     };
-    match SqlType::from_oid(object).map(|it| it.element().unwrap_or(it)) {
-        Some(SqlType::Cube) => "cube",
-        Some(SqlType::Earth) => "earthdistance",
-        Some(ty) if ty.is_of_ltree() => "ltree",
-        _ => {
-            let with_type = WITH_TYPE.iter().find(has).map(|it| it.0);
-            with_type.or_else(|| WITH_MEMBERS.into_iter().find(is_of)).unwrap_or("vector")
-        }
-    }
+    SqlType::from_oid(object)
+        .and_then(BuiltInExtension::name_for_type)
+        .or_else(|| WITH_TYPE.iter().find(has).map(|it| it.0))
+        .or_else(|| WITH_MEMBERS.into_iter().find(is_of))
+        .unwrap_or("vector")
 }
 
 /// Returns the members of extensions: the object's class and OID, and the extension's OID.
@@ -238,8 +224,8 @@ pub fn members(catalog: &Catalog) -> Vec<(Oid, Oid, Oid)> {
         .flat_map(|(class, oids)| oids.into_iter().map(move |object| (class, Oid(object))));
     // Objects of unlisted extensions count as built in, like those of `cortex`.
     let extensions = WITH_MEMBERS.map(|name| {
-        let is_installed = is_installed(catalog, name);
-        (name, if is_installed { oid_of(catalog, name) } else { CORTEX_EXTENSION })
+        let listed = BuiltInExtension::named(name).and_then(|it| listed_oid(catalog, it));
+        (name, listed.unwrap_or(CORTEX_EXTENSION))
     });
     let optional = objects.chain(vector_objects()).map(|(class, object)| {
         let name = extension_of(object.0);

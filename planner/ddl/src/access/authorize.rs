@@ -60,7 +60,6 @@ impl Ddl<'_> {
         if authority.is_superuser {
             return Ok(());
         }
-        let may_create = || authority.require(self.catalog.current_database(), Privileges::CREATE);
         match command {
             DdlCommand::CreateTable(table) => table
                 .likes
@@ -97,19 +96,19 @@ impl Ddl<'_> {
             }
             DdlCommand::AlterDomain(alter) => self.own(ObjectKind::Type, &alter.name),
             DdlCommand::CreateSchema(schema) => {
-                may_create()?;
+                self.require_creation_in_database()?;
                 schema.owner.as_ref().map_or(Ok(()), |it| authority.require_member(self.role(it)?))
             }
-            DdlCommand::RenameSchema { name, .. } => {
-                authority.require_owner(self.schema(name)?.oid).and_then(|()| may_create())
-            }
+            DdlCommand::RenameSchema { name, .. } => authority
+                .require_owner(self.schema(name)?.oid)
+                .and_then(|()| self.require_creation_in_database()),
             DdlCommand::AlterDefaults(alter) => self.authorize_defaults(alter),
             // The extensions are built in, so a script may ask for them without any privilege.
             DdlCommand::CreateExtension { if_not_exists: true, .. }
             | DdlCommand::CreateExtensionWith { if_not_exists: true, .. } => Ok(()),
             DdlCommand::CreateExtension { .. }
             | DdlCommand::CreateExtensionWith { .. }
-            | DdlCommand::UpdateExtension { .. } => may_create(),
+            | DdlCommand::UpdateExtension { .. } => self.require_creation_in_database(),
             DdlCommand::Drop(drop) if drop.kind == ObjectKind::Extension => {
                 let present = drop.names.iter().find_map(|it| self.present_extension(&it.name));
                 let Some(extension) = present else { return Ok(()) };
@@ -155,6 +154,10 @@ impl Ddl<'_> {
             | DdlCommand::Tablespace(_)
             | DdlCommand::DropAbsent { .. } => Ok(()),
         }
+    }
+
+    fn require_creation_in_database(&self) -> Result<(), PlanError> {
+        self.authority().require(self.catalog.current_database(), Privileges::CREATE)
     }
 
     fn authorize_alter(&self, alter: &AlterTable) -> Result<(), PlanError> {
@@ -215,10 +218,9 @@ impl Ddl<'_> {
             CommentTarget::Statistics(name) => self.own_statistics(name).map(drop),
             CommentTarget::Role(name) => self.require_role_change(self.role(name)?, false),
             // A dump comments on each extension, so a role that may create one needs this too.
-            CommentTarget::Extension(name) => self
-                .authority()
-                .require(self.catalog.current_database(), Privileges::CREATE)
-                .map_err(|_| not_extension_owner(name)),
+            CommentTarget::Extension(name) => {
+                self.require_creation_in_database().map_err(|_| not_extension_owner(name))
+            }
         }
     }
 
