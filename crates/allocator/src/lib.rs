@@ -62,6 +62,13 @@ fn class_of(size: usize, align: usize) -> Option<(usize, u32)> {
     Some((first + n_steps - 1, (n_steps * step) as u32))
 }
 
+/// Returns the layout of a class's blocks. mimalloc needs the same one to free a block.
+#[inline]
+fn layout_of(size: u32) -> Layout {
+    // SAFETY: the alignment is a power of two, and the size is that of a class.
+    unsafe { Layout::from_size_align_unchecked(size as usize, ALIGN) }
+}
+
 impl Stack {
     #[inline]
     fn pop(&self, size: u32) -> Option<*mut u8> {
@@ -89,8 +96,8 @@ fn empty_stacks() {
     while let Some((at, size)) = class_of(least, ALIGN) {
         while let Some(block) = STACKS.with(|stacks| stacks[at].pop(size)) {
             count_bytes(-(size as isize));
-            // SAFETY: the block is free and came from mimalloc, which does not need its layout.
-            unsafe { MiMalloc.dealloc(block, Layout::new::<u8>()) };
+            // SAFETY: the block is free and came from mimalloc with this layout.
+            unsafe { MiMalloc.dealloc(block, layout_of(size)) };
         }
         least = size as usize + 1;
     }
@@ -133,7 +140,7 @@ unsafe impl GlobalAlloc for Allocator {
                     release_own_memory(false);
                 }
                 count_bytes(size as isize);
-                MiMalloc.alloc(Layout::from_size_align_unchecked(size as usize, ALIGN))
+                MiMalloc.alloc(layout_of(size))
             };
             STACKS.with(|stacks| stacks[at].pop(size)).unwrap_or_else(fresh)
         }
@@ -153,8 +160,9 @@ unsafe impl GlobalAlloc for Allocator {
             })
         });
         if !is_kept {
-            count_bytes(-class.map_or(layout.size(), |it| it.1 as usize).cast_signed());
-            // SAFETY: the caller gives up the block.
+            let layout = class.map_or(layout, |(_, size)| layout_of(size));
+            count_bytes(-layout.size().cast_signed());
+            // SAFETY: the caller gives up the block, which came from mimalloc with this layout.
             unsafe { MiMalloc.dealloc(block, layout) };
         }
     }
@@ -224,6 +232,19 @@ mod tests {
         std::thread::spawn(purge).join().expect("no panic");
         drop(std::hint::black_box(vec![1_u8; LARGE_BYTES_MAX / 2]));
         assert!(!keeps_block());
+        end_thread();
+    }
+
+    #[test]
+    fn full_stacks_of_every_class_return_to_mimalloc() {
+        begin_thread();
+        for size in (ALIGN..=LARGE_BYTES_MAX).step_by(ALIGN) {
+            // Enough blocks to reach far into a page, where a free with a wrong size goes astray.
+            let blocks = vec![vec![0xff_u8; size]; (256 << 10) / size];
+            std::hint::black_box(blocks).into_iter().rev().for_each(drop);
+            empty_stacks();
+            STACKS.with(|stacks| assert!(stacks.iter().all(|stack| stack.top.get().is_null())));
+        }
         end_thread();
     }
 
