@@ -28,8 +28,11 @@ jobs:
           path: ~/.cache/cortexdb
           key: dependencies-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
           restore-keys: dependencies-
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -qq && apt-get install -y -qq python3-venv npm
+      - run: apt-get update -qq && apt-get install -y -qq python3-venv
       - run: .ci/run
 
   dependencies:

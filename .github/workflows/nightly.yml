@@ -53,10 +53,9 @@ jobs:
         with:
           # The upgrade tests build the previous release.
           fetch-depth: 0
-      # TypeORM needs a newer Node.js than Debian 12 has.
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update -qq && apt-get install -y -qq python3-dev python3-venv
       - uses: mamba-org/setup-micromamba@v2

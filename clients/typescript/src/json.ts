@@ -50,15 +50,10 @@ function numberText(value: number): string {
 /** Parses a JSON object or array. Integers outside the safe range become bigint. */
 export function parse(text: string): unknown {
   if (!/[:,[]\s*-?\d{16}/.test(text)) return JSON.parse(text);
-  // In Node 20 a reviver cannot see the digits, so long integers pass through marked strings.
-  const mark = `bigint${Math.random()}:`;
-  let isInString = false;
-  const marked = text.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString;
-    const isLong = !isInString && /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(+token);
-    return isLong ? `"${mark}${token}"` : token;
+  return JSON.parse(text, (_, value, context?: { source?: string }) => {
+    if (typeof value !== "number" || Number.isSafeInteger(value)) return value;
+    const digits = context?.source;
+    if (digits === undefined) throw new TypeError("this runtime cannot read long integers in JSON");
+    return /^-?\d+$/.test(digits) ? BigInt(digits) : value;
   });
-  return JSON.parse(marked, (_, value) =>
-    typeof value === "string" && value.startsWith(mark) ? BigInt(value.slice(mark.length)) : value,
-  );
 }

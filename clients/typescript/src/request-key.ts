@@ -5,8 +5,7 @@ export const KEY_HEADER = "Cortex-Request-Key";
 /** False only in Node.js. Browsers resend a POST if a reused connection closes without a response. */
 export function mayResend(): boolean {
   const { navigator } = globalThis as { navigator?: { userAgent?: string } };
-  // Node.js 20 has no navigator.
-  return navigator !== undefined && !navigator.userAgent?.startsWith("Node.js");
+  return !navigator?.userAgent?.startsWith("Node.js");
 }
 
 /** Dates keys by the server's clock, because the server rejects a key whose time is far from it. */
