@@ -3,7 +3,7 @@
 #   docker build -f docker/Dockerfile -t cortexdb .
 #
 # PROFILE=dev builds faster and runs several times slower.
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

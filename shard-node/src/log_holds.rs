@@ -35,7 +35,7 @@ fn key(name: &str) -> Bytes {
 }
 
 fn put(hold: &LogHold) -> Op {
-    let value = postcard::to_stdvec(hold).expect("a hold has only numbers and a string");
+    let value = postcard::to_vec(hold).expect("a hold has only numbers and a string");
     Op { value: Some(value.into()), ..delete(&hold.name) }
 }
 

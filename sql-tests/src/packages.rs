@@ -7,7 +7,7 @@ use std::{fs::File, io::Read, path::PathBuf};
 
 use anyhow::{Context, Result};
 use flate2::read::GzDecoder;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// The columns, as `CREATE TABLE` takes them.
 pub const COLUMNS: &str = "id int PRIMARY KEY, name text, section text, priority text, arch text, \

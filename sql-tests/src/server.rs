@@ -199,11 +199,10 @@ fn find() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
-    // target/<profile>/deps/it-… for a test, target/<profile>/xtask for a command.
+    // A test is in target/<profile>/build/…, and a command in target/<profile>.
     let profile = exe
         .ancestors()
-        .skip(1)
-        .find(|dir| !dir.ends_with("deps"))
+        .find(|dir| dir.join(".cargo-lock").exists())
         .context("the test executable lies in no target directory")?;
     let path = profile.join("cortexdb");
     if !path.exists() {

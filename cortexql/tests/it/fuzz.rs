@@ -11,7 +11,7 @@ use std::{
 };
 
 use cortexql::{Language, Preference, language_of, parse, parse_all, parse_piece, split};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// Enough for some hundred thousand texts, short enough for every test run.
 const SECONDS_MAX: u64 = 3;

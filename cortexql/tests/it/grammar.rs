@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cortexql::{Keyword, Problem, parse};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const GRAMMAR: &str = include_str!("../../GRAMMAR.md");
 

@@ -41,8 +41,8 @@ fn move_body(method: &mut ImplItemFn) -> [ImplItemFn; 2] {
     let mut arguments = Vec::new();
     for (position, input) in method.sig.inputs.iter_mut().enumerate() {
         arguments.push(match input {
-            FnArg::Receiver(Receiver { reference, mutability, self_token, .. }) => {
-                *mutability = mutability.filter(|_| reference.is_some());
+            FnArg::Receiver(Receiver { mutability, self_token, .. }) => {
+                *mutability = None;
                 quote!(#self_token)
             }
             FnArg::Typed(input) => {
@@ -88,7 +88,7 @@ struct NameLifetimes<F>(F);
 
 impl<F: FnMut() -> Lifetime> VisitMut for NameLifetimes<F> {
     fn visit_receiver_mut(&mut self, receiver: &mut Receiver) {
-        if let Some((_, lifetime)) = &mut receiver.reference {
+        if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
             lifetime.get_or_insert_with(&mut self.0);
         }
     }

@@ -48,7 +48,9 @@ pub fn new_builtin_name(ty: &mut DataType) -> Option<&mut ObjectName> {
         _ => false,
     };
     match ty {
-        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => new_builtin_name(element),
+        DataType::Array(
+            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
+        ) => new_builtin_name(element),
         DataType::Custom(name, _) if is_new(name) => Some(name),
         _ => None,
     }

@@ -92,7 +92,7 @@ impl SearchDictionary {
         };
         let plain = language("language", "simple")?;
         let mut stop_words = plain;
-        let mut stemmer = Some(plain).filter(|_| self.template == Template::Simple);
+        let mut stemmer = (self.template == Template::Simple).then_some(plain);
         for (option, value) in &self.options {
             match (self.template, option.as_str()) {
                 (Template::Simple | Template::Snowball, "stopwords") => {

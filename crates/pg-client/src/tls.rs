@@ -16,7 +16,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject};
 /// Returns settings that verify the server's certificate and host name against the PEM file
 /// `ca`. Without a file they only encrypt, like `sslmode=require` in psql.
 pub fn config(ca: Option<&Path>) -> Result<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = cortex_tls::provider();
     let trusted = ca.map(|file| Trusted::read(file, provider.clone())).transpose()?;
     let config = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?

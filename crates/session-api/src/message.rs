@@ -133,7 +133,7 @@ pub fn invalid_bytes(wrong: &[u8]) -> PgError {
 pub struct Parse {
     pub name: Text,
     pub sql: Text,
-    pub parameter_oids: SmallVec<[u32; 8]>,
+    pub parameter_oids: SmallVec<u32, 8>,
 }
 
 impl Parse {
@@ -153,7 +153,7 @@ impl Parse {
 
 /// The format codes of Bind: none (all text), one for all, or one each. True means binary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Formats(SmallVec<[bool; 16]>);
+pub struct Formats(SmallVec<bool, 16>);
 
 impl Formats {
     fn decode(body: &mut Body) -> Result<Formats, PgError> {
@@ -175,7 +175,7 @@ impl Formats {
     }
 
     pub fn all_binary() -> Formats {
-        Formats(SmallVec::from_slice(&[true]))
+        Formats(SmallVec::from([true]))
     }
 
     /// Returns the number of codes: 0, 1, or one per column or parameter.
@@ -199,7 +199,7 @@ pub struct Bind {
     pub statement: Text,
     pub parameter_formats: Formats,
     /// `None` is NULL.
-    pub parameters: SmallVec<[Option<Bytes>; 8]>,
+    pub parameters: SmallVec<Option<Bytes>, 8>,
     pub result_formats: Formats,
 }
 

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use cortex_tls::provider;
 use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -19,7 +20,6 @@ use tokio_rustls::{
     rustls::{
         self, AlertDescription, CertificateError as Doubt, ClientConfig, RootCertStore,
         ServerConfig,
-        crypto::CryptoProvider,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
         server::WebPkiClientVerifier,
     },
@@ -145,10 +145,6 @@ impl TlsConfig {
         config.alpn_protocols.push(HTTP_2.to_vec());
         Ok(TlsConnector::from(Arc::new(config)))
     }
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// Describes the certificate problem of a failed handshake; `None` if the connection broke for

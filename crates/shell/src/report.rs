@@ -37,7 +37,7 @@ impl Report {
     }
 
     pub fn format(&self, statement: &str, is_error: bool) -> String {
-        let [severity, message] = [b'S', b'M'].map(|it| self.field(it).unwrap_or_default());
+        let [severity, message] = b"SM".map(|it| self.field(it).unwrap_or_default());
         let mut text = format!("{severity}:  {message}");
         let internal = || self.split(b'p', self.field(b'q')?);
         if let Some((before, after)) = self.split(b'P', statement).or_else(internal) {

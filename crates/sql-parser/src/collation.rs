@@ -13,7 +13,7 @@ pub(crate) type Clause = (Option<Collation>, Option<QualifiedName>);
 
 pub(crate) fn clause(name: QualifiedName) -> Clause {
     let built_in = find(name.schema.as_deref(), &name.name).ok();
-    (built_in, Some(name).filter(|_| built_in.is_none()))
+    (built_in, built_in.is_none().then_some(name))
 }
 
 /// Returns the name after COLLATE in an expression.

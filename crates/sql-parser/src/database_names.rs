@@ -107,7 +107,10 @@ impl Taker {
     fn data_type(&mut self, ty: &mut DataType) {
         match ty {
             DataType::Custom(name, _) => self.object(name),
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => self.data_type(element),
+            DataType::Array(
+                ArrayElemTypeDef::SquareBracket(element, _)
+                | ArrayElemTypeDef::Qualified(element, _),
+            ) => self.data_type(element),
             _ => {}
         }
     }

@@ -16,7 +16,8 @@ use std::any::TypeId;
 
 use sqlparser::{
     ast::{
-        BinaryOperator, CastKind, DataType, Expr, Ident, IntervalFields, TypedString, UnaryOperator,
+        BinaryOperator, CastKind, DataType, Expr, Ident, IntervalFields, TypeModifier, TypedString,
+        UnaryOperator,
     },
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
@@ -115,6 +116,8 @@ impl Dialect for CortexDialect {
         supports_comma_separated_trim,
         supports_xml_expressions,
         supports_comment_optimizer_hint,
+        supports_tilde_like_match_operator,
+        supports_non_decimal_integer_literals,
     }
 
     fn supports_named_fn_args_with_assignment_operator(&self) -> bool {
@@ -193,6 +196,7 @@ impl Dialect for CortexDialect {
                 | Keyword::RLIKE
                 | Keyword::REGEXP
                 | Keyword::MATCH
+                | Keyword::GLOB
                 | Keyword::MEMBER => NONE,
                 _ if is_word(token, "isnull") => IS,
                 _ => return BASE.get_next_precedence(parser),
@@ -352,6 +356,15 @@ pub fn is_word(token: &TokenWithSpan, word: &str) -> bool {
     matches!(&token.token, Token::Word(found) if found.quote_style.is_none() && found.value.eq_ignore_ascii_case(word))
 }
 
+/// Returns the text of a type modifier, without the quotes of a string.
+#[doc(hidden)]
+pub fn modifier_text(modifier: &TypeModifier) -> String {
+    match modifier {
+        TypeModifier::Identifier(name) => name.to_string(),
+        TypeModifier::Number(text, _) | TypeModifier::String(text) => text.clone(),
+    }
+}
+
 /// `TRIM([BOTH | LEADING | TRAILING] FROM x)`; with the characters in front it is sqlparser's.
 fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let sides =
@@ -420,7 +433,7 @@ fn interval_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         // Views and defaults are stored as the syntax tree prints. It would put fields in front of the text, where they are
         // not read again.
         let (kind, expr) = (CastKind::Cast, Box::new(Expr::Value(value)));
-        Ok(Expr::Cast { kind, expr, data_type, array: false, format: None })
+        Ok(Expr::Cast { kind, expr, data_type, format: None })
     }))
 }
 
@@ -507,14 +520,12 @@ fn parse_like(
     let mut pattern = Box::new(parser.parse_subexpr(MEMBERSHIP)?);
     let mut escape_char = None;
     if parser.parse_keyword(Keyword::ESCAPE) {
-        let start = parser.peek_token_ref().clone();
         match parser.parse_subexpr(MEMBERSHIP)? {
-            Expr::Value(value) => escape_char = Some(value),
-            // The grammar makes this call of ESCAPE; sqlparser has room for a literal only.
-            escape if kind != Keyword::SIMILAR => {
+            // PostgreSQL's grammar makes this call, and its views show it.
+            escape if kind != Keyword::SIMILAR && !matches!(escape, Expr::Value(_)) => {
                 *pattern = call("like_escape", [*pattern, escape]);
             }
-            _ => return Err(unexpected(&start)),
+            escape => escape_char = Some(Box::new(escape)),
         }
     }
     let expr = Box::new(left.clone());
@@ -596,8 +607,7 @@ fn is_restricted(expr: &Expr) -> bool {
         | Expr::IsNotFalse(_)
         | Expr::IsUnknown(_)
         | Expr::IsNotUnknown(_)
-        | Expr::InList { .. }
-        | Expr::InSubquery { .. }
+        | Expr::In { .. }
         | Expr::Between { .. }
         | Expr::Like { .. }
         | Expr::ILike { .. }

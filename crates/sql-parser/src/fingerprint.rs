@@ -74,7 +74,7 @@ pub fn fingerprint(sql: &str) -> Fingerprint {
         match token {
             Token::Blank => {}
             Token::Word => {
-                shape.extend(written.bytes().map(|it| it.to_ascii_lowercase()).chain([b' ']));
+                shape.extend(written.bytes().map(|it| it.to_ascii_lowercase()).chain(*b" "));
                 by_depth = if shape.ends_with(b" by ") { Some(depth) } else { by_depth };
             }
             Token::QuotedName => shape.extend(written.bytes()),

@@ -125,7 +125,7 @@ fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
 /// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the
 /// message.
 ///
-/// Without this check, `123abc` would be 123 with an alias, and `0x` a bit string.
+/// Without this check, `123abc` would be 123 with an alias.
 pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static str)> {
     const NUMBER: &str = "trailing junk after numeric literal";
     tokens.iter().enumerate().find_map(|(at, TokenWithSpan { token, span })| match token {
@@ -133,9 +133,8 @@ pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static 
             Some(next) if next.span.start == span.end && begins_with_letter(&next.token) => {
                 Some((span.union(&next.span), NUMBER))
             }
-            _ => (*has_suffix || digits.contains('_')).then_some((*span, NUMBER)),
+            _ => (*has_suffix || radix_of(digits).is_some()).then_some((*span, NUMBER)),
         },
-        Token::HexStringLiteral(digits) if is_hex_number(digits, *span) => Some((*span, NUMBER)),
         Token::Placeholder(name) => {
             let number = name.strip_prefix('$')?;
             let is_junk = number.starts_with(|c: char| c.is_ascii_digit())
@@ -176,61 +175,28 @@ pub(super) fn type_national_strings(tokens: Vec<TokenWithSpan>) -> Vec<TokenWith
     typed
 }
 
-/// Rewrites `1_000`, `0xFF`, `0o17` and `0b101` in decimal digits. Malformed ones stay as they are.
+/// Rewrites `1_000`, `0xFF`, `0o17` and `0b101` in decimal digits. Too large ones keep their prefix.
 pub(super) fn plain_numbers(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let written = |token: &TokenWithSpan| match &token.token {
-        Token::HexStringLiteral(digits) if is_hex_number(digits, token.span) => {
-            Some(format!("0x{digits}"))
-        }
-        Token::Number(digits, false) if digits == "0" => Some(digits.clone()),
-        _ => None,
-    };
-    tokens.dedup_by(|next, first| {
-        let Token::Word(rest) = &next.token else { return false };
-        let is_joined = rest.quote_style.is_none() && next.span.start == first.span.end;
-        let joined = is_joined.then(|| written(first)).flatten();
-        let Some(number) = joined.and_then(|it| with_radix(&(it + &rest.value))) else {
-            return false;
-        };
-        *first = TokenWithSpan::new(number, first.span.union(&next.span));
-        true
-    });
     for token in &mut tokens {
         if let Token::Number(digits, false) = &mut token.token {
-            if separates_digits(digits, 10) {
-                digits.retain(|it| it != '_');
+            digits.retain(|it| it != '_');
+            if let Some(radix) = radix_of(digits)
+                && let Ok(value) = u128::from_str_radix(&digits[2..], radix)
+            {
+                *digits = value.to_string();
             }
-        } else if let Some(number) = written(token).and_then(|it| with_radix(&it)) {
-            token.token = number;
         }
     }
     tokens
 }
 
-/// `X'10'` has three characters besides its digits, `0x10` has two.
-fn is_hex_number(digits: &str, span: Span) -> bool {
-    span.start.line == span.end.line
-        && span.end.column == span.start.column + digits.chars().count() as u64 + 2
-}
-
-/// True if each underscore stands between two digits.
-fn separates_digits(text: &str, radix: u32) -> bool {
-    let is_digit = |it: char| it.is_digit(radix);
-    text.match_indices('_')
-        .all(|(at, _)| text[..at].ends_with(is_digit) && text[at + 1..].starts_with(is_digit))
-}
-
-fn with_radix(text: &str) -> Option<Token> {
-    let radix = match text.get(..2)? {
-        "0x" | "0X" => 16,
-        "0o" | "0O" => 8,
-        "0b" | "0B" => 2,
-        _ => return None,
-    };
-    let digits = Some(text[2..].strip_prefix('_').unwrap_or(&text[2..]))
-        .filter(|it| separates_digits(it, radix))?;
-    let value = u128::from_str_radix(&digits.replace('_', ""), radix).ok()?;
-    Some(Token::Number(value.to_string(), false))
+fn radix_of(number: &str) -> Option<u32> {
+    match number.get(..2)? {
+        "0x" | "0X" => Some(16),
+        "0o" | "0O" => Some(8),
+        "0b" | "0B" => Some(2),
+        _ => None,
+    }
 }
 
 /// Joins the parts of an operator that sqlparser does not know, such as `===`. A part that can

@@ -43,14 +43,18 @@ pub(crate) fn lenient_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError
 
 /// Translates a lexer error into PostgreSQL's wording.
 fn lexer_message(message: &str) -> String {
-    let unterminated = [
+    let known = [
         ("Unterminated string literal", "unterminated quoted string"),
         ("Unterminated dollar-quoted", "unterminated dollar-quoted string"),
         ("Unterminated encoded string literal", "unterminated quoted string"),
         ("Expected close delimiter '\"'", "unterminated quoted identifier"),
         ("Unexpected EOF while in a multi-line comment", "unterminated /* comment"),
+        ("Unexpected character '_'", "trailing junk after numeric literal"),
+        ("Expected a hexadecimal digit", "invalid hexadecimal integer"),
+        ("Expected an octal digit", "invalid octal integer"),
+        ("Expected a binary digit", "invalid binary integer"),
     ];
-    unterminated
+    known
         .iter()
         .find(|(theirs, _)| message.starts_with(theirs))
         .map_or_else(|| format!("syntax error: {message}"), |(_, ours)| (*ours).to_owned())

@@ -89,13 +89,13 @@ fn unreachable(origin: &str, error: &dyn Error) -> PgError {
 
 impl Client {
     pub fn new(address: Address) -> Result<Client, PgError> {
+        cortex_tls::install_default();
         // A redirect or a proxy from the environment would receive the password.
         let mut builder = reqwest::Client::builder()
             .redirect(Policy::none())
             .no_proxy()
             .connect_timeout(CONNECT_TIMEOUT)
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .tls_built_in_root_certs(address.origins[0].starts_with("https"));
+            .pool_idle_timeout(IDLE_TIMEOUT);
         if let Some(path) = &address.root_certificate {
             let unreadable = |cause: &dyn Error| {
                 let message = format!("could not read root certificate file \"{path}\": {cause}");
@@ -103,8 +103,10 @@ impl Client {
             };
             let pem = std::fs::read(path).map_err(|it| unreadable(&it))?;
             let roots = Certificate::from_pem_bundle(&pem).map_err(|it| unreadable(&it))?;
-            builder = builder.tls_built_in_root_certs(false);
-            builder = roots.into_iter().fold(builder, |it, root| it.add_root_certificate(root));
+            builder = builder.tls_certs_only(roots);
+        } else if !address.origins[0].starts_with("https") {
+            // The system may have no root certificates, and plain HTTP needs none.
+            builder = builder.tls_certs_only([]);
         }
         let http = builder.build().map_err(|error| unreachable(&address.origins[0], &error))?;
         Ok(Client { address, http, preferred: 0 })

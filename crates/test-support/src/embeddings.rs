@@ -3,7 +3,7 @@
 
 use std::{collections::HashSet, fs, io::Read, path::PathBuf};
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 pub const DIM: usize = 384;
 
@@ -125,10 +125,9 @@ pub fn folder() -> Option<PathBuf> {
 fn npy(path: &PathBuf) -> Option<Vec<Vec<f32>>> {
     let bytes = fs::read(path).ok()?;
     let n_header = usize::from(u16::from_le_bytes([bytes[8], bytes[9]]));
-    let values = bytes[10 + n_header..].chunks_exact(2);
-    let values: Vec<f32> =
-        values.map(|b| half::f16::from_le_bytes([b[0], b[1]]).to_f32()).collect();
-    Some(values.chunks_exact(DIM).map(<[f32]>::to_vec).collect())
+    let values = bytes[10 + n_header..].as_chunks::<2>().0.iter();
+    let values: Vec<f32> = values.map(|b| half::f16::from_le_bytes(*b).to_f32()).collect();
+    Some(values.as_chunks::<DIM>().0.iter().map(|it| it.to_vec()).collect())
 }
 
 /// The share of the `k` true keys that were found.

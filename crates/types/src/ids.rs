@@ -27,56 +27,68 @@ macro_rules! id {
 
 id!(
     /// One engine with its log. 0 is the meta shard, data shards count from 1.
-    ShardId, u32
+    ShardId,
+    u32
 );
 id!(
     /// A persistent object identifier, as `pg_class.oid` shows it. User objects start at 16384.
-    Oid, u32
+    Oid,
+    u32
 );
 id!(
     /// The prefix of a table's or an index's keys. Not the OID: TRUNCATE and rewrites switch it, so that
     /// old and new contents never mix and the old ones are deleted in the background.
-    StorageId, u32
+    StorageId,
+    u32
 );
 id!(
     /// A transaction ID, unique over the cluster's lifetime. It consists of the ID that the meta
     /// shard assigned to this start of the gateway, and a counter.
-    TxnId, u64
+    TxnId,
+    u64
 );
 id!(
     /// Position in a shard's log, counting from 1. 0 means "before the first entry".
-    LogIndex, u64
+    LogIndex,
+    u64
 );
 id!(
     /// Log sequence number: the bytes of a shard's log up to an entry. The difference of two LSNs
     /// of one log is their distance in bytes.
-    Lsn, u64
+    Lsn,
+    u64
 );
 id!(
     /// Leadership period of a shard.
-    Term, u64
+    Term,
+    u64
 );
 id!(
     /// ID of a process that holds replicas, never reused. The process that created a shard has the
     /// shard's ID.
-    NodeId, u32
+    NodeId,
+    u32
 );
 id!(
     /// Version of a co-location group's shard map.
-    Epoch, u64
+    Epoch,
+    u64
 );
 id!(
     /// Unit of placement of a hash table, `0..SLOTS`.
-    Slot, u16
+    Slot,
+    u16
 );
 id!(
     /// ID of a shard move, never reused. A move transfers part of a co-location group, a table or a
     /// schema.
-    MoveId, u32
+    MoveId,
+    u32
 );
 id!(
     /// A consistent view of one shard, leased to one statement.
-    SnapshotId, u64
+    SnapshotId,
+    u64
 );
 
 impl ShardId {

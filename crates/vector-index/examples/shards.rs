@@ -19,7 +19,7 @@ fn cpu_us() -> f64 {
 
 fn product(a: &[f32], b: &[f32]) -> f32 {
     let mut sums = [0f32; 16];
-    for (a, b) in a.chunks_exact(16).zip(b.chunks_exact(16)) {
+    for (a, b) in a.as_chunks::<16>().0.iter().zip(b.as_chunks::<16>().0) {
         for lane in 0..16 {
             sums[lane] += a[lane] * b[lane];
         }

@@ -39,7 +39,7 @@ impl Nibbles {
     pub(crate) fn levels(&self) -> Vec<i8> {
         let level = |code: u8| (2 * i32::from(code) - LEVEL_MAX) as i8;
         let mut levels = Vec::with_capacity(2 * self.bytes.len());
-        for group in self.bytes.chunks_exact(CODE_LANES) {
+        for group in self.bytes.as_chunks::<CODE_LANES>().0 {
             levels.extend(group.iter().map(|byte| level(byte & 15)));
             levels.extend(group.iter().map(|byte| level(byte >> 4)));
         }
@@ -87,7 +87,7 @@ impl Probe {
         let scale = inverse(STEP * (norm2 / values.len() as f64).sqrt());
         let code = |x: &f64| nearest_integer(x * scale + 7.5).clamp(0, 15) as u8;
         let nibbles = &mut self.nibbles;
-        for group in values.chunks_exact(NIBBLE_LANES) {
+        for group in values.as_chunks::<NIBBLE_LANES>().0 {
             let (low, high) = group.split_at(CODE_LANES);
             nibbles.bytes.extend(low.iter().zip(high).map(|(a, b)| code(a) | code(b) << 4));
         }
@@ -133,7 +133,7 @@ pub(crate) fn rotate(values: &mut [f64]) {
     let n_block = 1 << n.ilog2();
     let mut signs = SEED;
     for round in 0..ROUNDS {
-        for group in values.chunks_exact_mut(u64::BITS as usize) {
+        for group in values.as_chunks_mut::<{ u64::BITS as usize }>().0 {
             signs ^= signs << 13;
             signs ^= signs >> 7;
             signs ^= signs << 17;

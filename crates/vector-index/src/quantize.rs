@@ -179,7 +179,7 @@ impl Probe {
         let left = |(&x, &c): (&f32, &i8)| f64::from(x) - f64::from(scale) * f64::from(c);
         let mut sums = [0f64; F32_LANES];
         for (values, codes) in
-            self.values.chunks_exact(F32_LANES).zip(self.codes.chunks_exact(F32_LANES))
+            self.values.as_chunks::<F32_LANES>().0.iter().zip(self.codes.as_chunks::<F32_LANES>().0)
         {
             for (sum, pair) in sums.iter_mut().zip(values.iter().zip(codes)) {
                 *sum += left(pair) * left(pair);

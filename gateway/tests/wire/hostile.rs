@@ -1,7 +1,7 @@
 //! Tests malformed input. Each case fails its connection or statement and leaves other connections
 //! intact.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::sync::atomic::Ordering;
 
 use crate::client::{

@@ -123,7 +123,7 @@ fn tls_begins_with_an_empty_buffer() {
     // A normal TLS session.
     let mut roots = rustls::RootCertStore::empty();
     roots.add(made.cert.der().clone()).expect("root");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = cortex_tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

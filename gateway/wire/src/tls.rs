@@ -27,7 +27,7 @@ pub fn acceptor(files: &TlsFiles) -> Result<TlsAcceptor> {
     let describe = |path: &Path| format!("could not read {}", path.display());
     let chain = chain(files)?;
     let key = PrivateKeyDer::from_pem_file(&files.key).with_context(|| describe(&files.key))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = cortex_tls::provider();
     let key = provider.key_provider.load_private_key(key).with_context(|| describe(&files.key))?;
     // rustls would compare them too, but it cannot parse the version 1 certificates that
     // `openssl x509 -req` creates.

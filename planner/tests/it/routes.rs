@@ -11,7 +11,7 @@ use cortex_shard_api::{
     client::{Access, Row},
     key,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::cluster::TableBuilder;
 

@@ -37,7 +37,7 @@ pub(super) struct Shape {
 
 impl Shape {
     pub(super) fn of(table: &TableDescriptor) -> Option<Shape> {
-        let columns = postcard::to_stdvec(&table.columns).ok()?;
+        let columns = postcard::to_vec(&table.columns).ok()?;
         Some(Shape { version: table.version, epoch: table.epoch(), columns })
     }
 

@@ -81,7 +81,7 @@ pub(super) fn save(
     let same = segments.iter().take_while(|segment| segment.columns()[..] == columns[..]);
     let batches: Vec<RecordBatch> = same.map(|segment| segment.batch().clone()).collect();
     let header = Header { version: VERSION, shard, storage: copy.storage, applied, shape, columns };
-    let header = postcard::to_stdvec(&header).map_err(io::Error::other)?;
+    let header = postcard::to_vec(&header).map_err(io::Error::other)?;
     fs::create_dir_all(directory)?;
     let path = directory.join(format!("{}.{EXTENSION}", copy.storage.0));
     let mut file = BufWriter::new(File::create(path)?);

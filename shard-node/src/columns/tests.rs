@@ -20,7 +20,7 @@ use cortex_shard_api::{
     value::arrow::RowBatchBuilder,
 };
 use futures::TryStreamExt;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use super::{ColumnConfig, ColumnCopies, CopyScan, upkeep};
 use crate::{

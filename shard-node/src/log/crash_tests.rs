@@ -7,7 +7,7 @@
 //! that every repair is itself exercised.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::crash_files::CrashDisk;
 use super::*;

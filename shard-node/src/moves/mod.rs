@@ -340,8 +340,10 @@ fn decode_ranges(bytes: &Bytes) -> Result<Vec<TableRanges>, StorageError> {
 }
 
 fn encode<T: Serialize + ?Sized>(version: u8, value: &T) -> Result<Bytes, StorageError> {
-    let bytes = in_version(stored_as(version), || postcard::to_extend(value, vec![version]));
-    bytes.map(Bytes::from).map_err(|error| StorageError::Io(format!("encoding a move: {error}")))
+    let mut bytes = vec![version];
+    in_version(stored_as(version), || postcard::to_extend(value, &mut bytes))
+        .map_err(|error| StorageError::Io(format!("encoding a move: {error}")))?;
+    Ok(bytes.into())
 }
 
 fn decode_position(bytes: &Bytes) -> Result<MovePosition, StorageError> {

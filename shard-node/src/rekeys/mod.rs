@@ -42,7 +42,7 @@ impl SeenRekeys {
     }
 
     pub(crate) fn op(&self) -> Result<Op, StorageError> {
-        let value = Some(postcard::to_stdvec(self).map_err(corrupt)?.into());
+        let value = Some(postcard::to_vec(self).map_err(corrupt)?.into());
         Ok(Op { keyspace: Keyspace::Meta, key: Bytes::from_static(KEY), value })
     }
 

@@ -15,7 +15,7 @@ fn end_of_log(core: &Core) -> (Term, LogIndex) {
 }
 
 pub(crate) fn store(core: &Core, takeover: &Takeover) -> Result<(), ShardError> {
-    let value = postcard::to_stdvec(&(end_of_log(core), takeover));
+    let value = postcard::to_vec(&(end_of_log(core), takeover));
     let value =
         value.map_err(|it| ShardError::Internal { shard: core.id, what: it.to_string() })?;
     let stored = core.log.set_metadata(METADATA_KEY, Some(value.into()));

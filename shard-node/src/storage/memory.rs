@@ -15,14 +15,14 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{Entries, FlushToken, KeyRange, Keyspace, Op, Storage, StorageError, StorageSnapshot};
 
 /// Entries copied under the lock at a time by an iterator.
 const CHUNK_ENTRIES: usize = 256;
 
-type Versions = SmallVec<[(u64, Option<Bytes>); 1]>;
+type Versions = SmallVec<(u64, Option<Bytes>), 1>;
 type Map = BTreeMap<Bytes, Versions>;
 
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl MemoryStorage {
                 }
                 None => {
                     if op.value.is_some() {
-                        map.insert(op.key, smallvec![(sequence, op.value)]);
+                        map.insert(op.key, SmallVec::from([(sequence, op.value)]));
                     }
                 }
             }

@@ -9,7 +9,7 @@ use cortex_shard_api::{
     copies::{Changes, ChangesRequest, CopyCursor},
     descriptor::Placement,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{crash::open_shard, in_txn, index, insert, int_row, key_of, rows, table, write};
 use crate::{

@@ -15,7 +15,7 @@ use cortex_shard_api::{
     },
     replica::ReplicaRole,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{in_txn, index, insert, int_row, key_of, scan_spec, table, write};
 use crate::{

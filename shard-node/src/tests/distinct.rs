@@ -7,7 +7,7 @@ use cortex_shard_api::{
     client::{CheckDeferredRequest, RequestContext, ShardClient, WriteOp, WriteRequest},
     descriptor::IndexDescriptor,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{in_txn, insert, int_row, key_of, open, request, rows, table};
 use crate::{Shard, StorageKind};

@@ -14,7 +14,7 @@ use cortex_shard_api::{
     Datum, ShardError, ShardId, SqlType, TableDescriptor, TxnId,
     client::{GetRequest, RequestContext, ShardClient, WriteOp},
 };
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use super::{column, in_txn, insert, int_row, key_of, table, write};
 use crate::{Shard, ShardConfig};

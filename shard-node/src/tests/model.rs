@@ -8,7 +8,7 @@ use cortex_shard_api::{
     client::{Access, RequestContext, RowUpdate, ScanRowsRequest, ShardClient, WriteOp},
     replica::ReplicaRole,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{decode, get, in_txn, index, insert, key_of, scan_spec, table, write};
 use crate::{

@@ -25,7 +25,7 @@ use cortex_shard_api::{
     },
     row,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{column, copies::Node, index, insert, scan_spec, table, write};
 use crate::{

@@ -13,7 +13,7 @@ use cortex_shard_api::{
     replica::{LogAnswer, LogRequest, ReplicaRole},
 };
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     crash_replica::{CrashReplica, Disks, SHARD, dump, nightly_seeds},

@@ -23,7 +23,7 @@ use cortex_shard_api::{
         VectorProblem,
     },
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     column,

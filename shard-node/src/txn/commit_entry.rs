@@ -28,7 +28,7 @@ use crate::{
 /// The metadata that a transaction logs besides its rows.
 pub(super) struct CommitMetadata {
     /// The table and map versions that the transaction wrote with.
-    pub used: SmallVec<[Used; 2]>,
+    pub used: SmallVec<Used, 2>,
     /// Fences that it raises, each with the highest version of all its statements.
     pub fences: BTreeMap<FenceKey, u64>,
     /// The keys of `fences` that also reject the commits of earlier writes.

@@ -204,7 +204,7 @@ struct Grant {
 
 #[derive(Default)]
 struct LockState {
-    holders: SmallVec<[(TxnId, LockMode); 1]>,
+    holders: SmallVec<(TxnId, LockMode), 1>,
     queue: VecDeque<Waiter>,
 }
 
@@ -225,9 +225,9 @@ impl LockState {
     }
 
     /// Grants the lock to compatible waiters, and returns them.
-    fn grant_waiters(&mut self, key: &LockKey) -> SmallVec<[(TxnId, Grant); 2]> {
+    fn grant_waiters(&mut self, key: &LockKey) -> SmallVec<(TxnId, Grant), 2> {
         let mut granted = SmallVec::new();
-        let mut blocked: SmallVec<[LockMode; 4]> = SmallVec::new();
+        let mut blocked: SmallVec<LockMode, 4> = SmallVec::new();
         let mut position = 0;
         while let Some(waiter) = self.queue.get(position) {
             let passes = waiter.bulk_blockers.is_empty()

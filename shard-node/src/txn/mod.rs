@@ -96,7 +96,7 @@ pub(crate) struct TxnState {
     pub exclusive: HashSet<Oid>,
     /// The oldest versions that the transaction wrote with. No fence may pass them before it
     /// commits.
-    pub used: SmallVec<[Used; 2]>,
+    pub used: SmallVec<Used, 2>,
     /// Fences that it raises, each with the mark of its statement.
     pub fences: Vec<(u32, Fence)>,
     /// Versions of tables that the transaction wrote under an exclusive lock. After the commit they

@@ -37,14 +37,14 @@ fn corrupt<T>(_: T) -> StorageError {
 /// Encodes the response of an autocommit write. The result is empty if it is too large.
 pub(crate) fn encode_response(outcome: &WriteOutcome, unread: SkippedColumns) -> Vec<u8> {
     let WriteOutcome::Done { affected, rows } = outcome else { return Vec::new() };
-    let mut bytes = postcard::to_stdvec(&(affected, rows.len())).unwrap_or_default();
+    let mut bytes = postcard::to_vec(&(affected, rows.len())).unwrap_or_default();
     let null = Datum::Null;
     for row in rows {
         let read =
             row.iter().enumerate().map(|(at, it)| if unread.contains(at) { &null } else { it });
-        match postcard::to_extend(&Vec::from_iter(read), bytes) {
-            Ok(longer) if longer.len() <= RESPONSE_BYTES_MAX => bytes = longer,
-            _ => return Vec::new(),
+        let written = postcard::to_extend(&Vec::from_iter(read), &mut bytes);
+        if written.is_err() || bytes.len() > RESPONSE_BYTES_MAX {
+            return Vec::new();
         }
     }
     bytes

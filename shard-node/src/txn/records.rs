@@ -24,7 +24,7 @@ fn put(
     shards: &[ShardId],
     record: Option<&ParticipantRecord>,
 ) -> Result<Op, StorageError> {
-    let value = postcard::to_stdvec(&(shards, record)).map_err(corrupt)?;
+    let value = postcard::to_vec(&(shards, record)).map_err(corrupt)?;
     Ok(Op { keyspace: Keyspace::Meta, key: key(txn), value: Some(value.into()) })
 }
 

@@ -60,7 +60,7 @@ struct State {
 
 struct Entry {
     expires: Instant,
-    used: SmallVec<[Used; 2]>,
+    used: SmallVec<Used, 2>,
 }
 
 impl Entry {

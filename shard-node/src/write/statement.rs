@@ -65,7 +65,7 @@ pub(super) struct Undo<'a> {
     pub is_own: bool,
     pub is_armed: bool,
     /// The versions that the transaction had written with before.
-    pub used: SmallVec<[Used; 2]>,
+    pub used: SmallVec<Used, 2>,
 }
 
 impl<'a> Undo<'a> {

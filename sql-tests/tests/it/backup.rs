@@ -3,6 +3,8 @@
 
 use std::{
     fs,
+    io::{BufRead, BufReader, Write},
+    net::TcpListener,
     path::Path,
     process::{Command, Output, Stdio},
     sync::atomic::{AtomicBool, AtomicI64, Ordering},
@@ -339,4 +341,20 @@ fn url_in_place_of_a_path_is_rejected_and_nothing_is_written() -> Result<()> {
     // Version 0.3 wrote this directory for the URL.
     done(&mut command("backup ./s3:/bucket/monday")?)?;
     done(&mut command("restore s3://bucket/monday data")?)
+}
+
+#[test]
+fn an_endpoint_without_tls_needs_no_root_certificates() -> Result<()> {
+    let (empty, listener) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?);
+    let endpoint = format!("http://{}", listener.local_addr()?);
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = stream.write_all(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n");
+        }
+    });
+    let mut verify = program("backup")?;
+    verify.args(["s3://bucket/prefix", "--verify"]).env("AWS_ENDPOINT_URL", endpoint);
+    verify.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", empty.path());
+    refused(&mut verify, &["403 Forbidden"])
 }

@@ -4,7 +4,7 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, CortexServer, patience::await_value};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     clients::is_installed,

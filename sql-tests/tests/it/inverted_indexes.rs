@@ -8,7 +8,7 @@ use cortex_sql_tests::{
     patience::{await_value, insist},
     postgres::Postgres,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     clients::is_installed,

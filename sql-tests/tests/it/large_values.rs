@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, postgres::Postgres};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use crate::{differential::number, locks::value};
 

@@ -5,7 +5,7 @@
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClientError, CortexServer, postgres::Postgres};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const CHAINS: usize = 4_000;
 /// Operators in a chain.

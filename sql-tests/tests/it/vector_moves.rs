@@ -17,7 +17,7 @@ use cortex_sql_tests::{
     Client, ClientError, CortexServer, SetAtEnd,
     client::{Reply, Target},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const DIM: usize = 8;
 const K: usize = 10;

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, ClusterServer, CortexServer, patience::await_value};
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use crate::locks::value;
 

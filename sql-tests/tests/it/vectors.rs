@@ -125,7 +125,7 @@ impl Items {
         client.simple("DELETE FROM items WHERE id % 10 = 3")?;
         self.rows.retain(|id, _| id % 10 != 3);
         let ids: Vec<usize> = self.rows.keys().copied().filter(|id| id % 40 == 1).collect();
-        for pair in ids.chunks_exact(2) {
+        for pair in ids.as_chunks::<2>().0 {
             let vector = self.rows[&pair[1]].clone();
             client.simple(&format!(
                 "UPDATE items SET embedding = (SELECT embedding FROM items WHERE id = {}) WHERE id = {}",

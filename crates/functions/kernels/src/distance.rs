@@ -226,7 +226,7 @@ element!([u8; 2], |x| widen_half(u16::from_le_bytes(x)));
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

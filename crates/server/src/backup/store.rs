@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::{
     ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey},
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
     local::LocalFileSystem,
     path::Path as Key,
 };
@@ -54,6 +54,14 @@ fn flat(error: Error) -> anyhow::Error {
     anyhow!(Vec::from_iter(text.split_whitespace()).join(" "))
 }
 
+/// Builds the client of an endpoint without TLS, also on a system without root certificates.
+fn plain_client(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
+    let builder = builder.with_allow_http(true);
+    // Where the certificates exist, a service for credentials may need them.
+    let without_roots = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+    builder.clone().build().or_else(|_| builder.with_config(without_roots, "true").build())
+}
+
 /// Like `canonicalize`, for a path whose end may not exist.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     match (path.canonicalize(), path.parent().zip(path.file_name())) {
@@ -84,12 +92,13 @@ impl Store {
         let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]
             .iter()
             .find_map(|it| builder.get_config_value(it));
-        let builder = match endpoint.as_deref().map(|it| it.split_once("://")) {
-            Some(Some(("http", _))) => builder.with_allow_http(true),
-            Some(Some(("https", _))) | None => builder,
+        cortex_tls::install_default();
+        let client = match endpoint.as_deref().map(|it| it.split_once("://")) {
+            Some(Some(("http", _))) => plain_client(builder),
+            Some(Some(("https", _))) | None => builder.build(),
             Some(_) => bail!("AWS_ENDPOINT_URL must begin with https:// or http://"),
         };
-        let (objects, root) = (Arc::new(builder.build().map_err(flat)?), Key::parse(prefix)?);
+        let (objects, root) = (Arc::new(client.map_err(flat)?), Key::parse(prefix)?);
         Ok(Store {
             objects,
             root,

@@ -240,7 +240,7 @@ impl CopyRow<'_> {
     pub fn object_name(&self, column: usize) -> Option<(cortex_shard_api::SqlType, &str)> {
         let CopyRow::Text(row) = self else { return None };
         let ty = row.target.columns.get(column)?.ty.ty;
-        Some((ty, row.field(column)?)).filter(|_| ty.is_oid_like())
+        ty.is_oid_like().then_some((ty, row.field(column)?))
     }
 
     /// Parses a field as its column's type. Errors name the line, the column and the data.

@@ -109,7 +109,6 @@ impl<'q> Call<'q> {
                     ObjectName(vec![ObjectNamePart::Identifier(ty)]),
                     Vec::new(),
                 ),
-                array: false,
                 format: None,
             }
         });
@@ -205,7 +204,8 @@ fn result_relation(name: &str, alias: Option<TableAlias>) -> TableFactor {
         partitions: Vec::new(),
         json_path: None,
         sample: None,
-        index_hints: Vec::new(),
+        index_directives: Vec::new(),
+        inheritance: None,
     }
 }
 

@@ -11,7 +11,7 @@ use cortex_shard_api::{TableDescriptor, descriptor::Placement};
 use cortex_sql_parser::walk;
 use cortexql::Preference;
 use sqlparser::ast::{
-    BinaryOperator, Expr, JoinConstraint, JoinOperator, Select, Statement, TableFactor,
+    BinaryOperator, Expr, InTarget, JoinConstraint, JoinOperator, Select, Statement, TableFactor,
     TableWithJoins, Visitor,
 };
 
@@ -82,7 +82,9 @@ impl Conditions<'_, '_> {
                     self.equalities.extend(name_of(column).zip(other));
                 }
             }
-            Expr::InList { expr, list, negated: false } if list.iter().all(is_constant) => {
+            Expr::In { expr, target: InTarget::List(list), negated: false, global: false }
+                if list.iter().all(is_constant) =>
+            {
                 self.equalities.extend(name_of(expr).zip(Some(None)));
             }
             _ => {}
@@ -97,7 +99,7 @@ impl Conditions<'_, '_> {
             };
             match on {
                 JoinConstraint::On(condition) => self.add(condition),
-                JoinConstraint::Using(names) => {
+                JoinConstraint::Using(names) | JoinConstraint::UsingAlias(names, _) => {
                     let names = names
                         .iter()
                         .filter_map(|it| Some((None, fold_ident(it.0.last()?.as_ident()?))));

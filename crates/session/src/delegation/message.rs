@@ -152,7 +152,7 @@ impl Error {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Bytes, PgError> {
-    let encoded = postcard::to_stdvec(&(RELEASE, value));
+    let encoded = postcard::to_vec(&(RELEASE, value));
     encoded.map(Bytes::from).map_err(|error| PgError::internal(error.to_string()))
 }
 

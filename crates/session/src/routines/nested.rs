@@ -146,7 +146,7 @@ impl Rows {
         }
         let n_fetched =
             Box::pin(rest.fetch(session, FetchDirection::Forward(n_rows), Some(&mut kept))).await?;
-        self.rest = Some(rest).filter(|_| n_fetched == n_rows);
+        self.rest = (n_fetched == n_rows).then_some(rest);
         if let RowSource::Batches(batches) = kept.into_source() {
             self.batches = Some(batches);
         }

@@ -95,7 +95,7 @@ pub(crate) struct Backoff {
 impl Backoff {
     pub(crate) fn is_due(&self) -> bool {
         let skip = |left: u32| left.checked_sub(1);
-        self.n_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_err()
+        self.n_to_skip.try_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_err()
     }
 
     pub(crate) fn record(&self, is_too_large: bool) {

@@ -228,7 +228,7 @@ struct CachedShard {
 
 impl CachedShard {
     fn key(&self, arguments: &impl Serialize) -> Result<RequestKey, ShardError> {
-        let (shard, encoded) = (self.id(), postcard::to_stdvec(arguments));
+        let (shard, encoded) = (self.id(), postcard::to_vec(arguments));
         Ok((shard, encoded.map_err(|it| ShardError::Internal { shard, what: it.to_string() })?))
     }
 

@@ -28,7 +28,7 @@ impl Settings {
         let planning = Vec::from_iter(self.values.iter().filter(|it| !is_only_shown(it.0)));
         let names = self.custom.iter().map(String::as_str).chain(["application_name"]);
         let custom = names.map(|name| (name.to_owned(), self.get(name).unwrap_or_default()));
-        let planning = postcard::to_stdvec(&planning).ok()?.into();
+        let planning = postcard::to_vec(&planning).ok()?.into();
         Some(SessionSettings { planning, custom: custom.collect() })
     }
 

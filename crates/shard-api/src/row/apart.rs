@@ -113,8 +113,8 @@ fn split(row: &[u8]) -> Option<(&[u8], impl Iterator<Item = Option<Field<'_>>>)>
         [&trailer[..WIDE], &trailer[WIDE..]].map(|mut it| it.get_u32_le() as usize);
     let offsets = row.get(offsets_at..variable_at).filter(|_| offsets_at >= HEADER_LEN)?;
     let mut start = variable_at;
-    let fields = offsets.chunks_exact(WIDE).map(move |mut offset| {
-        let offset = offset.get_u32_le();
+    let fields = offsets.as_chunks::<WIDE>().0.iter().map(move |offset| {
+        let offset = u32::from_le_bytes(*offset);
         let end = variable_at + (offset & !IS_REFERENCE) as usize;
         let mut bytes = row.get(std::mem::replace(&mut start, end)..end)?;
         if offset & IS_REFERENCE == 0 {

@@ -4,7 +4,7 @@
 //! protocol version. A client's body begins with a `Kind`; a server's body is the `Result` of the
 //! request.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, convert::Infallible};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cortex_shard_api::{
@@ -12,7 +12,7 @@ use cortex_shard_api::{
     log_holds,
     version::in_version,
 };
-use postcard::ser_flavors::Flavor;
+use postcard::{BufferFull, SerializerError, ser_flavors::Flavor};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{FRAME_BYTES_MAX, MESSAGE_BYTES_TARGET};
@@ -204,7 +204,7 @@ pub(crate) fn write<T: Serialize + ?Sized>(
     let written =
         in_version(version, || postcard::serialize_with_flavor(value, Appending { out, limit }));
     written.map_err(|error| match error {
-        postcard::Error::SerializeBufferFull => FrameError::TooLarge,
+        SerializerError::PushError(BufferFull) => FrameError::TooLarge,
         _ => FrameError::Encode,
     })
 }
@@ -234,24 +234,26 @@ struct Appending<'a> {
 
 impl Flavor for Appending<'_> {
     type Output = ();
+    type PushError = BufferFull;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), BufferFull> {
         if data.len() > self.limit.saturating_sub(self.out.len()) {
-            return Err(postcard::Error::SerializeBufferFull);
+            return Err(BufferFull);
         }
         self.out.extend_from_slice(data);
         Ok(())
     }
 
-    fn try_push(&mut self, data: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, data: u8) -> Result<(), BufferFull> {
         if self.out.len() >= self.limit {
-            return Err(postcard::Error::SerializeBufferFull);
+            return Err(BufferFull);
         }
         self.out.put_u8(data);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

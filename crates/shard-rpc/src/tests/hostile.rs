@@ -10,7 +10,7 @@ use cortex_shard_api::{
     version::VERSION,
 };
 use futures::StreamExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tonic::{Streaming, client::Grpc, transport::Endpoint};
 
 use super::{Served, double::table, round_trip::fragment};

@@ -3,7 +3,7 @@
 use sqlparser::{
     ast::{
         Merge, MergeAction, MergeClause, MergeClauseKind, MergeInsertExpr, MergeInsertKind,
-        MergeUpdateExpr, OutputClause, Parens, Statement, TableFactor, Values,
+        MergeUpdateExpr, MergeUpdateKind, OutputClause, Parens, Statement, TableFactor, Values,
         helpers::attached_token::AttachedToken,
     },
     parser::Parser,
@@ -67,15 +67,10 @@ fn clause(parser: &mut Parser) -> Parsing<MergeClause> {
     let predicate = parser.after("and", Parser::parse_expr)?;
     parser.require("then")?;
     let token = AttachedToken(parser.ahead(0).clone());
-    let update = |update_token, assignments| {
-        let (update_predicate, delete_predicate) = (None, None);
-        let update =
-            MergeUpdateExpr { update_token, assignments, update_predicate, delete_predicate };
-        MergeAction::Update(update)
-    };
     let action = if parser.eat("do") {
+        let nothing_token = AttachedToken(parser.ahead(0).clone());
         parser.require("nothing")?;
-        update(token, Vec::new())
+        MergeAction::DoNothing { do_token: token, nothing_token }
     } else if clause_kind == MergeClauseKind::NotMatched {
         parser.require("insert")?;
         MergeAction::Insert(insert(parser, token)?)
@@ -84,7 +79,12 @@ fn clause(parser: &mut Parser) -> Parsing<MergeClause> {
     } else {
         parser.require("update")?;
         parser.require("set")?;
-        update(token, parser.list(assignment)?)
+        MergeAction::Update(MergeUpdateExpr {
+            update_token: token,
+            kind: MergeUpdateKind::Set(parser.list(assignment)?),
+            update_predicate: None,
+            delete_predicate: None,
+        })
     };
 
     Ok(MergeClause { when_token, clause_kind, predicate, action })

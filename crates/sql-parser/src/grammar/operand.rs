@@ -6,8 +6,8 @@
 use cortex_shard_api::quoting::is_reserved;
 use sqlparser::{
     ast::{
-        AccessExpr, BinaryOperator, CastKind, DataType, Expr, FunctionArguments, Ident, ObjectName,
-        TypedString, Value, helpers::attached_token::AttachedToken,
+        AccessExpr, BinaryOperator, CastKind, DataType, Expr, FunctionArguments, Ident, InTarget,
+        ObjectName, TypedString, Value, helpers::attached_token::AttachedToken,
     },
     dialect::Dialect,
     keywords::Keyword,
@@ -234,8 +234,18 @@ pub(crate) fn parameter_fields(parser: &mut Parser) -> Option<Expr> {
 pub(crate) fn in_list(parser: &mut Parser, left: &Expr, negated: bool) -> Parsing<Expr> {
     let expr = Box::new(left.clone());
     parser.parenthesized(|parser| match is_query(parser, 0) {
-        true => Ok(Expr::InSubquery { expr, subquery: query(parser)?, negated }),
-        false => Ok(Expr::InList { expr, list: parser.list(Parser::parse_expr)?, negated }),
+        true => Ok(Expr::In {
+            expr,
+            target: InTarget::Subquery(query(parser)?),
+            negated,
+            global: false,
+        }),
+        false => Ok(Expr::In {
+            expr,
+            target: InTarget::List(parser.list(Parser::parse_expr)?),
+            negated,
+            global: false,
+        }),
     })
 }
 

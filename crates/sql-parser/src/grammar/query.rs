@@ -5,9 +5,9 @@ use sqlparser::{
     ast::{
         AccessExpr, Cte, CteAsMaterialized, Distinct, Expr, Fetch, GroupByExpr, Ident, LimitClause,
         LockClause, LockType, NamedWindowDefinition, NamedWindowExpr, NonBlock, Offset, OffsetRows,
-        OrderBy, OrderByExpr, OrderByKind, OrderByOptions, Parens, Query, Select, SelectFlavor,
-        SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier,
-        TableAlias, TableWithJoins, Value, Values, WildcardAdditionalOptions, With,
+        OrderBy, OrderByExpr, OrderByKind, OrderByOptions, OrderBySort, Parens, Query, Select,
+        SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetOperator,
+        SetQuantifier, TableAlias, TableWithJoins, Value, Values, WildcardAdditionalOptions, With,
         helpers::attached_token::AttachedToken,
     },
     dialect::Dialect,
@@ -316,7 +316,8 @@ pub(super) fn order_by(parser: &mut Parser) -> Parsing<Vec<OrderByExpr>> {
             direction => direction,
         };
         let nulls_first = parser.choose(&[("nulls first", true), ("nulls last", false)]);
-        Ok(OrderByExpr { expr, options: OrderByOptions { asc, nulls_first }, with_fill: None })
+        let sort = asc.map(|asc| if asc { OrderBySort::Asc } else { OrderBySort::Desc });
+        Ok(OrderByExpr { expr, options: OrderByOptions { sort, nulls_first }, with_fill: None })
     })
 }
 

@@ -71,6 +71,8 @@ fn insert(parser: &mut Parser) -> Parsing<Statement> {
     let mut insert = Insert {
         insert_token,
         optimizer_hints: Vec::new(),
+        by_name: false,
+        overriding: None,
         or: None,
         ignore: false,
         into: true,
@@ -145,7 +147,9 @@ fn conflict(parser: &mut Parser) -> Parsing<(OnInsert, Option<IndexTarget>)> {
             _ => None,
         };
         match keys.iter().map(column).collect() {
-            Some(columns) => conflict_target = Some(ConflictTarget::Columns(columns)),
+            Some(columns) => {
+                conflict_target = Some(ConflictTarget::Columns { columns, predicate: None })
+            }
             None => index = Some(IndexTarget { keys: Expr::Tuple(keys), predicate }),
         }
     }
@@ -226,6 +230,8 @@ fn update(parser: &mut Parser) -> Parsing<Statement> {
     Ok(Statement::Update(Update {
         update_token,
         optimizer_hints: Vec::new(),
+        on_cluster: None,
+        settings: None,
         table,
         assignments: parser.list(assignment)?,
         from: parser
@@ -247,6 +253,8 @@ fn delete(parser: &mut Parser) -> Parsing<Statement> {
     Ok(Statement::Delete(Delete {
         delete_token,
         optimizer_hints: Vec::new(),
+        on_cluster: None,
+        settings: None,
         tables: Vec::new(),
         from: FromTable::WithFromKeyword(vec![target(parser)?]),
         using: parser.after("using", |parser| parser.list(from::joined_table))?,

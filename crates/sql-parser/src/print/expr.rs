@@ -4,7 +4,7 @@ use sqlparser::{
     ast::{
         AccessExpr, ArrayElemTypeDef, BinaryOperator, CastKind, CeilFloorKind, DataType,
         DateTimeField, DollarQuotedString, Expr, Function, FunctionArg, FunctionArgExpr,
-        FunctionArgumentClause, FunctionArguments, Subscript, UnaryOperator, Value, ValueWithSpan,
+        FunctionArgumentClause, FunctionArguments, InTarget, Subscript, UnaryOperator, Value,
         WindowFrameBound, WindowSpec, WindowType,
     },
     dialect::Dialect,
@@ -56,24 +56,28 @@ impl Printer {
                 let form = form.as_ref().map(|form| format!(" {form}")).unwrap_or_default();
                 self.expr(expr).text(" IS").not(*negated).text(&form).text(" NORMALIZED")
             }
-            Expr::InList { expr, list, negated } => {
+            Expr::In { expr, target: InTarget::List(list), negated, global: false } => {
                 self.expr(expr).not(*negated).text(" IN (").exprs(list).text(")")
             }
-            Expr::InSubquery { expr, subquery, negated } => {
+            Expr::In { expr, target: InTarget::Subquery(subquery), negated, global: false } => {
                 self.expr(expr).not(*negated).text(" IN (").query(subquery).text(")")
             }
             Expr::Between { expr, negated, low, high } => {
                 self.expr(expr).not(*negated).text(" BETWEEN ").expr(low).text(" AND ").expr(high)
             }
-            Expr::Like { negated, any: false, expr, pattern, escape_char } => {
-                self.expr(expr).not(*negated).text(" LIKE ").pattern(pattern, escape_char.as_ref())
-            }
-            Expr::ILike { negated, any: false, expr, pattern, escape_char } => {
-                self.expr(expr).not(*negated).text(" ILIKE ").pattern(pattern, escape_char.as_ref())
-            }
+            Expr::Like { negated, any: false, expr, pattern, escape_char } => self
+                .expr(expr)
+                .not(*negated)
+                .text(" LIKE ")
+                .pattern(pattern, escape_char.as_deref()),
+            Expr::ILike { negated, any: false, expr, pattern, escape_char } => self
+                .expr(expr)
+                .not(*negated)
+                .text(" ILIKE ")
+                .pattern(pattern, escape_char.as_deref()),
             Expr::SimilarTo { negated, expr, pattern, escape_char } => {
                 self.expr(expr).not(*negated).text(" SIMILAR TO ");
-                self.pattern(pattern, escape_char.as_ref())
+                self.pattern(pattern, escape_char.as_deref())
             }
             Expr::AnyOp { left, compare_op, right, is_some } => {
                 self.quantified(left, compare_op, if *is_some { "SOME" } else { "ANY" }, right)
@@ -85,7 +89,7 @@ impl Printer {
                 self.expr(timestamp).text(" AT TIME ZONE ").expr(time_zone)
             }
             Expr::Collate { expr, collation } => self.expr(expr).text(" COLLATE ").name(collation),
-            Expr::Cast { kind, expr, data_type, array: false, format: None } => match kind {
+            Expr::Cast { kind, expr, data_type, format: None } => match kind {
                 CastKind::DoubleColon => self.expr(expr).text("::").data_type(data_type),
                 _ => self.text("CAST(").expr(expr).text(" AS ").data_type(data_type).text(")"),
             },
@@ -198,12 +202,8 @@ impl Printer {
         self
     }
 
-    fn pattern(&mut self, pattern: &Expr, escape: Option<&ValueWithSpan>) -> &mut Self {
-        self.expr(pattern);
-        match escape {
-            Some(escape) => self.text(" ESCAPE ").value(&escape.value),
-            None => self,
-        }
+    fn pattern(&mut self, pattern: &Expr, escape: Option<&Expr>) -> &mut Self {
+        self.expr(pattern).clause(" ESCAPE ", escape)
     }
 
     fn quantified(
@@ -382,8 +382,13 @@ impl Printer {
             DataType::Custom(name, modifiers) if modifiers.is_empty() => self.name(name),
             DataType::Custom(name, modifiers) => {
                 self.name(name).text("(").list(modifiers, |printer, modifier| {
+                    let modifier = crate::dialect::modifier_text(modifier);
                     let is_number = modifier.parse::<u64>().is_ok() && !modifier.starts_with('+');
-                    if is_number { printer.text(modifier) } else { printer.quoted(modifier, '\'') }
+                    if is_number {
+                        printer.text(&modifier)
+                    } else {
+                        printer.quoted(&modifier, '\'')
+                    }
                 });
                 self.text(")")
             }
@@ -393,6 +398,10 @@ impl Printer {
                     self.data_type(element);
                 });
                 self.text("[").text(&size).text("]")
+            }
+            DataType::Array(ArrayElemTypeDef::Qualified(element, size)) => {
+                let size = size.map(|size| format!("[{size}]")).unwrap_or_default();
+                self.data_type(element).text(" ARRAY").text(&size)
             }
             _ => self.display(ty),
         }

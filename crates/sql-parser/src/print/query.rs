@@ -55,7 +55,7 @@ impl Printer {
     /// Appends `separator` and an ORDER BY clause, unless there are no keys.
     pub(super) fn order_by(&mut self, separator: &str, keys: &[OrderByExpr]) -> &mut Self {
         self.text_if(!keys.is_empty(), separator);
-        self.list_clause("ORDER BY ", keys, |it, key| it.expr(&key.expr).display(key.options))
+        self.list_clause("ORDER BY ", keys, |it, key| it.expr(&key.expr).display(&key.options))
     }
 
     fn body(&mut self, body: &SetExpr) -> &mut Self {
@@ -158,6 +158,9 @@ impl Printer {
                     Some(alias) => self.text(" AS ").ident(alias),
                     None => self,
                 }
+            }
+            JoinConstraint::UsingAlias(columns, alias) => {
+                self.text(" USING(").list(columns, Self::name).text(") AS ").ident(alias)
             }
             // A view of an earlier release may lack the condition of a join.
             JoinConstraint::None if keywords != " CROSS JOIN " => self.text(" ON true"),

@@ -2,8 +2,9 @@
 
 use sqlparser::ast::{
     Assignment, AssignmentTarget, ConflictTarget, Delete, Expr, FromTable, Insert, Merge,
-    MergeAction, MergeClause, MergeClauseKind, MergeInsertKind, OnConflict, OnConflictAction,
-    OnInsert, SelectItem, Statement, TableObject, Update, UpdateTableFromKind,
+    MergeAction, MergeClause, MergeClauseKind, MergeInsertKind, MergeUpdateExpr, MergeUpdateKind,
+    OnConflict, OnConflictAction, OnInsert, SelectItem, Statement, TableObject, Update,
+    UpdateTableFromKind,
 };
 
 use super::Printer;
@@ -62,7 +63,7 @@ impl Printer {
             (_, Some(index)) => {
                 self.text(" ").expr(&index.keys).clause(" WHERE ", index.predicate.as_ref())
             }
-            (Some(ConflictTarget::Columns(columns)), None) => {
+            (Some(ConflictTarget::Columns { columns, .. }), None) => {
                 self.text("(").list(columns, Self::ident).text(")")
             }
             (Some(ConflictTarget::OnConstraint(name)), None) => {
@@ -143,12 +144,11 @@ impl Printer {
             .clause(" AND ", clause.predicate.as_ref())
             .text(" THEN ");
         let insert = match &clause.action {
-            MergeAction::Update(update) if update.assignments.is_empty() => {
-                return self.text("DO NOTHING");
+            MergeAction::DoNothing { .. } => return self.text("DO NOTHING"),
+            MergeAction::Update(MergeUpdateExpr { kind: MergeUpdateKind::Set(list), .. }) => {
+                return self.text("UPDATE SET ").list(list, Self::assignment);
             }
-            MergeAction::Update(update) => {
-                return self.text("UPDATE SET ").list(&update.assignments, Self::assignment);
-            }
+            MergeAction::Update(_) => return self.display(&clause.action),
             MergeAction::Delete { .. } => return self.text("DELETE"),
             MergeAction::Insert(insert) => insert,
         };
@@ -159,6 +159,7 @@ impl Printer {
                 .text("VALUES ")
                 .list(&values.rows, |it, row| it.text("(").exprs(&row.content).text(")")),
             MergeInsertKind::Row => self.text("DEFAULT VALUES"),
+            MergeInsertKind::Wildcard => self.display(&insert.kind),
         }
     }
 

@@ -52,8 +52,7 @@ impl Monitoring {
             started_micros: activity.started_micros,
             query_started_micros: activity.query_started_micros,
             database: activity.database,
-            txn_started_micros: Some(activity.txn_started_micros)
-                .filter(|_| activity.state != "idle"),
+            txn_started_micros: (activity.state != "idle").then_some(activity.txn_started_micros),
             state_changed_micros: activity.state_changed_micros,
             state: activity.state.to_owned(),
             query: activity.query,

@@ -14,7 +14,7 @@ pub(super) fn push_collations(catalog: &Catalog, rows: &mut Rows) {
             continue;
         };
         let is_icu = !collation.is_by_code_point();
-        let of_system = || maybe_text(Some(locale).filter(|_| !is_icu));
+        let of_system = || maybe_text((!is_icu).then_some(locale));
         rows.push([
             ("oid", oid(object.oid)),
             ("collname", text(&object.name)),
@@ -25,7 +25,7 @@ pub(super) fn push_collations(catalog: &Catalog, rows: &mut Rows) {
             ("collencoding", Datum::Int4(if is_icu { -1 } else { UTF8 })),
             ("collcollate", of_system()),
             ("collctype", of_system()),
-            ("colliculocale", maybe_text(Some(locale).filter(|_| is_icu))),
+            ("colliculocale", maybe_text(is_icu.then_some(locale))),
         ]);
     }
 }

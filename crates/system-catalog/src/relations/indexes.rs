@@ -348,7 +348,7 @@ fn vector_keys(catalog: &Catalog, table: &Table, spec: &VectorIndexSpec) -> Keys
         ScalarExpr::Column { position, .. } => Some(*position as i16 + 1),
         _ => None,
     };
-    let expression = Some(&spec.vector).filter(|_| column.is_none());
+    let expression = column.is_none().then_some(&spec.vector);
     Keys {
         columns: vec![column.unwrap_or(0)],
         classes: vec![vector_class(spec)],

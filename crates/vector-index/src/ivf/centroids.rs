@@ -88,7 +88,7 @@ impl Centroids {
             centroids.n_trained = centroids.add(record) + 1;
         }
         let Centroids { records, center, groups, .. } = &mut centroids;
-        for group in records.chunks_exact(LANES) {
+        for group in records.as_chunks::<LANES>().0 {
             let mut mean = Mean::default();
             group.iter().for_each(|it| mean.add(&Record(it).values()));
             groups.set(groups.len, &Entry::new(0, Metric::L2, &mean.centroid(), center, center));

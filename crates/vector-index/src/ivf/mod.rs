@@ -142,7 +142,7 @@ impl Ivf {
         let (lists, segment) = self.published.read().clone();
         let (space, segments) =
             ((self.space.dim, self.space.metric as u8), [self.records.save()?, segment.save()?]);
-        let body = postcard::to_stdvec(&(
+        let body = postcard::to_vec(&(
             space,
             segments,
             &*self.state.read(),

@@ -137,7 +137,7 @@ impl Ivf {
             lists.centroids.center.clone(),
             records.to_vec(),
         );
-        postcard::to_stdvec(&encoded).ok()
+        postcard::to_vec(&encoded).ok()
     }
 
     /// Makes `maintain` move the vectors to these centroids, if they fit.

@@ -55,7 +55,7 @@ fn dot_i8(a: &[i8], b: &[i8], _sum_b: i32) -> i32 {
 
 fn dot_u4_i8(a: &[u8], b: &[i8]) -> i32 {
     let mut sum = 0;
-    for (a, b) in a.chunks_exact(CODE_LANES).zip(b.chunks_exact(NIBBLE_LANES)) {
+    for (a, b) in a.as_chunks::<CODE_LANES>().0.iter().zip(b.as_chunks::<NIBBLE_LANES>().0) {
         let (low, high) = b.split_at(CODE_LANES);
         for ((&x, &low), &high) in a.iter().zip(low).zip(high) {
             sum +=
@@ -88,8 +88,8 @@ fn fixed_sums(
     step: impl Fn(f32, f32, f32) -> f32,
 ) -> f32 {
     let mut sums = [0f32; LANES];
-    let chunks = codes.chunks_exact(LANES).zip(rests.chunks_exact(LANES));
-    for ((codes, rests), b) in chunks.zip(b.chunks_exact(LANES)) {
+    let chunks = codes.as_chunks::<LANES>().0.iter().zip(rests.as_chunks::<LANES>().0);
+    for ((codes, rests), b) in chunks.zip(b.as_chunks::<LANES>().0) {
         for lane in 0..LANES {
             let x = fixed(codes[lane], rests[lane]) as f32 * unit;
             sums[lane] = step(sums[lane], x, b[lane]);
@@ -105,7 +105,7 @@ fn widen(bits: u16) -> f32 {
 #[inline(always)]
 fn sums<A: Copy, B: Copy>(a: &[A], b: &[B], step: impl Fn(f32, A, B) -> f32) -> f32 {
     let mut sums = [0f32; LANES];
-    for (x, y) in a.chunks_exact(LANES).zip(b.chunks_exact(LANES)) {
+    for (x, y) in a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0) {
         for lane in 0..LANES {
             sums[lane] = step(sums[lane], x[lane], y[lane]);
         }

@@ -5,7 +5,7 @@ use cortex_vector_index::{
     Element, Engine, Error, Filter, Hit, KeySet, Metric, Options, Point, Quantization, Request,
     Vector, VectorIndex, build, create, distance, open,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 

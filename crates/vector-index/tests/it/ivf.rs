@@ -14,7 +14,7 @@ use cortex_vector_index::{
     KeySet, LATEST, Metric, Vector,
     ivf::{Cache, CentroidSet, Ivf, Search, Store},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const TOP_10: Search<'_> =
     Search { k: 10, effort: 1.0, at: LATEST, filter: None, exact_below: 0, ranked: None };

@@ -7,7 +7,7 @@ use cortex_vector_index::{
     Applied, Element, Engine, Error, Filter, KeySet, LATEST, Metric, Options, Quantization,
     Request, Strategy, Vector, VectorIndex, create, open,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 struct Version {
     key: u64,

@@ -8,7 +8,7 @@ use cortex_vector_index::{
     Element, Engine, Filter, Hit, KeySet, LATEST, Metric, Options, Point, Quantization, Request,
     Vector, VectorIndex, build, ef_per_shard,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const N: usize = 6_000;
 

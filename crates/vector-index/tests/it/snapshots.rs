@@ -5,7 +5,7 @@ use cortex_test_support::embeddings::Data;
 use cortex_vector_index::{
     Engine, Error, Metric, Options, Request, Vector, VectorIndex, create, open,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 fn filled(options: &Options) -> (Box<dyn VectorIndex>, Vec<Vec<f32>>) {
     let data = Data::generated(400, options.dim, 3);

@@ -124,7 +124,7 @@ impl Load {
 
     async fn shop(&self) {
         let mut session = self.session("demo shop");
-        for n in FIRST_ORDER.. {
+        for n in FIRST_ORDER..=u64::MAX {
             let (customer, product) = (rand::random_range(1..=1000), rand::random_range(1..=3000));
             let sql = match n % 20 {
                 0 => "SELECT country, count(*) AS orders FROM customers c JOIN orders o ON o.customer_id = c.id GROUP BY country".to_owned(),
@@ -145,7 +145,7 @@ impl Load {
     /// Inserts 1, 2, 3 and so on, and repeats each statement until it is acknowledged.
     async fn write_heartbeats(&self) {
         let mut session = self.session("demo writer");
-        for id in 1.. {
+        for id in 1..=u64::MAX {
             while session
                 .query(&format!("INSERT INTO heartbeats VALUES ({id}) ON CONFLICT DO NOTHING"))
                 .await

@@ -621,7 +621,7 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<SortKey, PlanError> {
         let expr = self.bind_typed(&key.expr, scope, clause)?;
-        let ascending = key.options.asc.unwrap_or(true);
+        let ascending = key.options.sort != Some(sqlparser::ast::OrderBySort::Desc);
         let nulls_first = key.options.nulls_first.unwrap_or(!ascending);
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })

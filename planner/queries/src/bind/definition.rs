@@ -105,7 +105,10 @@ impl Definition {
             return None;
         }
         let mut element = &mut ty;
-        while let DataType::Array(ArrayElemTypeDef::SquareBracket(inner, _)) = element {
+        while let DataType::Array(
+            ArrayElemTypeDef::SquareBracket(inner, _) | ArrayElemTypeDef::Qualified(inner, _),
+        ) = element
+        {
             element = &mut **inner;
         }
         let DataType::Custom(written, _) = element else { return None };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use cortex_sql_parser::walk;
-use sqlparser::ast::{Expr, Ident, ObjectName, ObjectNamePart, Query, Value, VisitorMut};
+use sqlparser::ast::{Expr, Ident, InTarget, ObjectName, ObjectNamePart, Query, Value, VisitorMut};
 
 use super::{
     Binder, Scope, TypedExpr,
@@ -106,7 +106,9 @@ impl Binder<'_> {
         let mut form = written.clone();
         let _ = walk::visit_mut(&mut form, &mut Normalizer { columns });
         // The binder puts this NOT around the subquery.
-        if let Expr::Exists { negated, .. } | Expr::InSubquery { negated, .. } = &mut form {
+        if let Expr::Exists { negated, .. }
+        | Expr::In { target: InTarget::Subquery(_), negated, .. } = &mut form
+        {
             *negated = false;
         }
         form

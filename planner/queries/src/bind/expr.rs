@@ -10,7 +10,7 @@ use cortex_shard_api::{
     value::array::{DIMENSIONS_MAX, too_many_dimensions},
 };
 use sqlparser::ast::{
-    AccessExpr, BinaryOperator, CaseWhen, CeilFloorKind, Expr, Ident, Spanned, Subscript,
+    AccessExpr, BinaryOperator, CaseWhen, CeilFloorKind, Expr, Ident, InTarget, Spanned, Subscript,
     TrimWhereField, UnaryOperator, Value,
 };
 
@@ -209,7 +209,7 @@ impl Binder<'_> {
             Expr::IsNotDistinctFrom(left, right) => {
                 self.bind_is_distinct(left, right, true, scope, clause)
             }
-            Expr::InList { expr: left, list, negated } => {
+            Expr::In { expr: left, target: InTarget::List(list), negated, global: false } => {
                 self.bind_in_list(left, list, *negated, scope, clause)
             }
             Expr::Between { expr: arg, negated, low, high } => {
@@ -217,14 +217,14 @@ impl Binder<'_> {
             }
             Expr::Like { negated, any: false, expr: left, pattern, escape_char } => {
                 let op = if *negated { "!~~" } else { "~~" };
-                self.bind_like(op, left, pattern, escape_char.as_ref(), scope, clause)
+                self.bind_like(op, left, pattern, escape_char.as_deref(), scope, clause)
             }
             Expr::ILike { negated, any: false, expr: left, pattern, escape_char } => {
                 let op = if *negated { "!~~*" } else { "~~*" };
-                self.bind_like(op, left, pattern, escape_char.as_ref(), scope, clause)
+                self.bind_like(op, left, pattern, escape_char.as_deref(), scope, clause)
             }
             Expr::SimilarTo { negated, expr: left, pattern, escape_char } => {
-                self.bind_similar(*negated, left, pattern, escape_char.as_ref(), scope, clause)
+                self.bind_similar(*negated, left, pattern, escape_char.as_deref(), scope, clause)
             }
             Expr::AnyOp { left, compare_op, right, .. } => {
                 self.bind_quantified(left, compare_op, right, false, scope, clause)
@@ -245,7 +245,12 @@ impl Binder<'_> {
                 Ok(if *negated { bound.negate() } else { bound })
             }
             Expr::Subquery(query) => self.bind_scalar_subquery(query, scope, clause),
-            Expr::InSubquery { expr: left, subquery, negated } => {
+            Expr::In {
+                expr: left,
+                target: InTarget::Subquery(subquery),
+                negated,
+                global: false,
+            } => {
                 let bound =
                     self.bind_quantified_subquery(left, "=", subquery, false, scope, clause)?;
                 Ok(if *negated { bound.negate() } else { bound })

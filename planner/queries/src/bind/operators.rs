@@ -10,7 +10,7 @@ use cortex_functions::{
 };
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 use datafusion::logical_expr::Operator;
-use sqlparser::ast::{BinaryOperator, Expr, ValueWithSpan};
+use sqlparser::ast::{BinaryOperator, Expr};
 
 use super::{
     Binder,
@@ -391,7 +391,7 @@ impl Binder<'_> {
         op: &str,
         left: &Expr,
         pattern: &Expr,
-        escape: Option<&ValueWithSpan>,
+        escape: Option<&Expr>,
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
@@ -399,7 +399,7 @@ impl Binder<'_> {
         let left = self.bind_expr(left, scope, clause)?;
         let mut pattern = self.bind_expr(pattern, scope, clause)?;
         if let Some(escape) = escape {
-            let escape = self.bind_value(&escape.value, None)?;
+            let escape = self.bind_expr(escape, scope, clause)?;
             pattern = self.call("like_escape", vec![pattern, escape], position, clause)?;
         }
         self.binary(op, left, pattern, position)
@@ -410,7 +410,7 @@ impl Binder<'_> {
         negated: bool,
         left: &Expr,
         pattern: &Expr,
-        escape: Option<&ValueWithSpan>,
+        escape: Option<&Expr>,
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
@@ -418,7 +418,7 @@ impl Binder<'_> {
         let left = self.bind_expr(left, scope, clause)?;
         let mut args = vec![self.bind_expr(pattern, scope, clause)?];
         if let Some(escape) = escape {
-            args.push(self.bind_value(&escape.value, None)?);
+            args.push(self.bind_expr(escape, scope, clause)?);
         }
         let pattern = self.call("similar_to_escape", args, position, clause)?;
         self.binary(if negated { "!~" } else { "~" }, left, pattern, position)

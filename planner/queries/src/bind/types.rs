@@ -17,7 +17,7 @@ use cortex_shard_api::{
 };
 use sqlparser::ast::{
     ArrayElemTypeDef, CharacterLength, DataType, DateTimeField, ExactNumberInfo, Expr, Interval,
-    ObjectName, TimezoneInfo, Value,
+    ObjectName, TimezoneInfo, TypeModifier, Value,
 };
 
 use super::{
@@ -102,7 +102,9 @@ pub fn data_type(ty: &DataType) -> Result<TypeMod, PlanError> {
         DataType::Regclass => plain(SqlType::Regclass),
         DataType::Text => plain(SqlType::Text),
         DataType::Bytea => plain(SqlType::Bytea),
-        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
+        DataType::Array(
+            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
+        ) => {
             let element = data_type(element)?;
             // Postgres does not keep the number of dimensions: int[][] is int[].
             if element.ty.element().is_some() {
@@ -194,7 +196,7 @@ fn time(ty: SqlType, precision: Option<u64>) -> Result<TypeMod, PlanError> {
 }
 
 /// A type whose name the parser does not know: `int4`, `_text`, `"char"`, `pg_catalog.regtype`, `bpchar(3)`.
-fn custom(name: &ObjectName, modifiers: &[String]) -> Result<TypeMod, PlanError> {
+fn custom(name: &ObjectName, modifiers: &[TypeModifier]) -> Result<TypeMod, PlanError> {
     let parts: Vec<_> = name.0.iter().filter_map(|part| part.as_ident()).collect();
     let last = parts.last().map(|ident| fold_ident(ident)).unwrap_or_default();
     let schema = (parts.len() > 1).then(|| fold_ident(parts[parts.len() - 2]));
@@ -220,7 +222,10 @@ fn custom(name: &ObjectName, modifiers: &[String]) -> Result<TypeMod, PlanError>
     if modifiers.is_empty() {
         return Ok(TypeMod::plain(ty));
     }
-    let numbers: Vec<i64> = modifiers.iter().filter_map(|text| text.trim().parse().ok()).collect();
+    let numbers: Vec<i64> = modifiers
+        .iter()
+        .filter_map(|it| cortex_sql_parser::dialect::modifier_text(it).trim().parse().ok())
+        .collect();
     if numbers.len() != modifiers.len() {
         return Err(PlanError::new(PlanErrorKind::Syntax, "type modifiers must be integers"));
     }

@@ -36,7 +36,10 @@ impl Binder<'_> {
         }
         let (name, is_array) = match ty {
             DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, false),
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => match &**element {
+            DataType::Array(
+                ArrayElemTypeDef::SquareBracket(element, _)
+                | ArrayElemTypeDef::Qualified(element, _),
+            ) => match &**element {
                 DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, true),
                 _ => return built_in,
             },

@@ -95,7 +95,9 @@ fn type_label(ty: &DataType) -> String {
             name.0.last().and_then(|part| part.as_ident()).map(fold_ident).unwrap_or_default()
         }
         // The array's brackets are no part of the name.
-        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => type_label(element),
+        DataType::Array(
+            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
+        ) => type_label(element),
         other => match data_type(other) {
             Ok(ty) => ty.ty.catalog_name().to_owned(),
             Err(_) => other.to_string().to_lowercase(),

@@ -5,8 +5,8 @@ use std::{convert::Infallible, ops::ControlFlow, ptr};
 use cortex_sql_parser::walk;
 use sqlparser::{
     ast::{
-        Expr, FunctionArguments, JoinOperator, LimitClause, Query, Select, SetExpr, SetOperator,
-        SetQuantifier, Spanned, TableFactor, TableWithJoins, Visitor, With,
+        Expr, FunctionArguments, InTarget, JoinOperator, LimitClause, Query, Select, SetExpr,
+        SetOperator, SetQuantifier, Spanned, TableFactor, TableWithJoins, Visitor, With,
     },
     tokenizer::Span,
 };
@@ -292,7 +292,7 @@ impl Visitor for Places<'_> {
         let query = match expr {
             Expr::Subquery(query)
             | Expr::Exists { subquery: query, .. }
-            | Expr::InSubquery { subquery: query, .. } => query,
+            | Expr::In { target: InTarget::Subquery(query), .. } => query,
             Expr::Function(function) if let FunctionArguments::Subquery(query) = &function.args => {
                 query
             }

@@ -134,9 +134,7 @@ impl Binder<'_> {
 
     fn bind_table_body(&mut self, table: &sqlparser::ast::Table) -> Result<Stage, PlanError> {
         let parts = table.schema_name.iter().chain(&table.table_name);
-        let name = sqlparser::ast::ObjectName::from(
-            parts.map(sqlparser::ast::Ident::new).collect::<Vec<_>>(),
-        );
+        let name = sqlparser::ast::ObjectName::from(parts.cloned().collect::<Vec<_>>());
         let factor = sqlparser::ast::TableWithJoins {
             relation: sqlparser::ast::TableFactor::Table {
                 name,
@@ -148,7 +146,8 @@ impl Binder<'_> {
                 partitions: Vec::new(),
                 json_path: None,
                 sample: None,
-                index_hints: Vec::new(),
+                index_directives: Vec::new(),
+                inheritance: None,
             },
             joins: Vec::new(),
         };

@@ -609,7 +609,7 @@ impl Resolver {
             SubqueryKind::Array => {
                 let element = shape.items.first()?.ty.ty;
                 let is_flat = element.element().is_none() && element != SqlType::Record;
-                self.add_subquery(SubqueryResult::Array(element), Some(shape).filter(|_| is_flat)?)
+                self.add_subquery(SubqueryResult::Array(element), is_flat.then_some(shape)?)
             }
             SubqueryKind::Field(_) => None,
         }

@@ -129,7 +129,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use cortex_functions::terms::bm25::Config;
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     use super::*;
 

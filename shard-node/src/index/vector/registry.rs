@@ -52,10 +52,11 @@ impl VectorIndexes {
         Feed::new(self, self.followers.read())
     }
 
-    /// True if an index follows the changes of this table.
+    /// True if an index follows the changes of this table, or if the followers are just changing.
     pub(crate) fn is_followed(&self, storage: StorageId) -> bool {
-        // The sequencer may hold a feed while it waits for the caller.
-        self.followers.read_recursive().contains_key(&storage)
+        // The sequencer may hold a feed while it waits for the caller, so this must not queue
+        // behind a writer.
+        self.followers.try_read().is_none_or(|it| it.contains_key(&storage))
     }
 
     /// Schedules an index for a worker.

@@ -221,7 +221,7 @@ fn write(
         numbering_bytes: numbering.len() as u64,
         rows_unsettled: built.n_unsettled.load(Ordering::Relaxed),
     };
-    let header = postcard::to_allocvec(&header)
+    let header = postcard::to_vec(&header)
         .map_err(|_| Unusable::Damaged("could not serialize the table"))?;
     let directory = core.vectors.directory();
     fs::create_dir_all(directory)?;

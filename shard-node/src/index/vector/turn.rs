@@ -14,7 +14,7 @@ pub(super) struct Turn(AtomicU8);
 impl Turn {
     fn step(&self, next: impl Fn(u8) -> u8) -> u8 {
         let step = |state| Some(next(state));
-        self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, step).unwrap_or(IDLE)
+        self.0.try_update(Ordering::AcqRel, Ordering::Acquire, step).unwrap_or(IDLE)
     }
 
     /// Records new work. Returns true if the caller must queue the index.

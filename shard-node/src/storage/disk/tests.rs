@@ -202,7 +202,7 @@ fn compaction_keeps_the_versions_of_linked_rows() {
 fn dropping_files_spares_other_prefixes_and_open_snapshots() {
     let directory = tempfile::tempdir().expect("a directory");
     let storage = DiskStorage::open(directory.path(), SMALL).expect("a storage");
-    for prefix in [b'a', b'b', b'c'] {
+    for prefix in *b"abc" {
         let put = |n: u8| Op {
             keyspace: Keyspace::Rows,
             key: Bytes::from(vec![prefix, n]),

@@ -27,7 +27,8 @@ impl Directory {
         let (first, last) = (keys.clone().next()?, keys.clone().next_back()?);
         let n_common = shared_len(first, last);
         let words: Box<[u64]> = keys.map(|key| word_at(key, n_common)).collect();
-        let top = words.chunks_exact(GROUP_WORDS).map(|group| group[GROUP_WORDS - 1]).collect();
+        let top =
+            words.as_chunks::<GROUP_WORDS>().0.iter().map(|group| group[GROUP_WORDS - 1]).collect();
         Some(Directory { prefix: first[..n_common].into(), words, top })
     }
 

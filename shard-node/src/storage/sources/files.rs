@@ -155,7 +155,7 @@ pub(super) struct FileCursor {
     missed_bytes: usize,
     /// The pages from the root of the current file down, each with a position. A position outside
     /// of its page means that the page is done.
-    path: SmallVec<[(Arc<Page>, usize); 3]>,
+    path: SmallVec<(Arc<Page>, usize), 3>,
 }
 
 impl FileCursor {

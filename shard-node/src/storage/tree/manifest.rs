@@ -210,9 +210,18 @@ fn decode(bytes: &[u8]) -> Option<Listed> {
 fn decode_commits(bytes: &[u8]) -> Option<HashMap<TableId, LogIndex>> {
     let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
     let Some(section) = archive.toc().section(b"commits") else { return Some(HashMap::new()) };
-    let pairs =
-        bytes.get(section.pos() as usize..)?.get(..section.len() as usize)?.chunks_exact(16);
-    Some(pairs.map(|mut pair| (pair.get_u64_le(), LogIndex(pair.get_u64_le()))).collect())
+    let pairs = bytes
+        .get(section.pos() as usize..)?
+        .get(..section.len() as usize)?
+        .as_chunks::<16>()
+        .0
+        .iter();
+    Some(
+        pairs
+            .map(|it| &it[..])
+            .map(|mut pair| (pair.get_u64_le(), LogIndex(pair.get_u64_le())))
+            .collect(),
+    )
 }
 
 fn encode(runs: &[Run]) -> io::Result<Vec<u8>> {

@@ -48,7 +48,7 @@ pub(super) struct Input<'r> {
 }
 
 /// The inputs of a compaction, the newest first. The bounds of each contain those before it.
-pub(super) type Compaction<'r> = SmallVec<[Input<'r>; 8]>;
+pub(super) type Compaction<'r> = SmallVec<Input<'r>, 8>;
 
 /// Limits the choice to compactions that include an accepted file and reach the oldest run.
 pub(super) type Wanted<'a> = Option<&'a dyn Fn(&File) -> bool>;

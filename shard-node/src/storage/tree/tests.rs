@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 
 use bytes::Bytes;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{policy::GARBAGE_SHARE, *};
 use crate::storage::{

@@ -36,7 +36,7 @@ use cortex_shard_api::{
 };
 use futures::FutureExt;
 use parking_lot::Mutex;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{

@@ -17,7 +17,7 @@ use cortex_shard_api::{
 };
 use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use tokio::sync::watch;
 
 use crate::{Shard, tests::crash_replica::SHARD};

@@ -1,7 +1,7 @@
 //! The events that a seed chooses. They do not depend on the run, so a seed always chooses the same
 //! events.
 
-use rand::{Rng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 /// The target of a fault.
 #[derive(Clone, Copy, Debug)]

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use cortex_sql_tests::{
     Client, ClientError, ClusterServer, SetAtEnd, client::Target, cluster::Node, transfers::Bank,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const BANK: Bank = Bank { branches: 40 };
 const MOVES_DEFAULT: u64 = 6;

@@ -39,7 +39,8 @@ fn outcome(client: &mut Client, sql: &str) -> Result<String> {
         Err(error) => return Err(error.into()),
     };
     // Schema changes have notices about shards.
-    let notices = Some(std::mem::take(&mut client.notices)).filter(|_| !sql.starts_with("CREATE"));
+    let notices = std::mem::take(&mut client.notices);
+    let notices = (!sql.starts_with("CREATE")).then_some(notices);
     Ok(format!("{shown} {notices:?}"))
 }
 

@@ -18,7 +18,7 @@ use cortex_sql_tests::{
     patience::await_value,
     transfers::Bank,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::network::{Cut, Network};
 

@@ -13,7 +13,7 @@ use cortex_sql_tests::{
     patience::await_value,
     transfers::Bank,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::chaos::last_move;
 

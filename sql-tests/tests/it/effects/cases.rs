@@ -1,6 +1,6 @@
 //! Generates cases: a few statements, often in a transaction, followed by reads of all tables.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     rules::Rule,

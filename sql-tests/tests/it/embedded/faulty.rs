@@ -181,7 +181,7 @@ impl Faults {
     async fn come_together(&self) {
         let left = |left: u64| left.checked_sub(1);
         // No barrier is set.
-        if self.together.fetch_update(Ordering::SeqCst, Ordering::SeqCst, left).is_err() {
+        if self.together.try_update(Ordering::SeqCst, Ordering::SeqCst, left).is_err() {
             return;
         }
         while self.together.load(Ordering::SeqCst) > 0 {

@@ -8,7 +8,7 @@
 //! This module generates values, expressions, conditions and simple queries. Each submodule adds a
 //! family of statements.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 mod absent;
 

@@ -1,6 +1,6 @@
 //! Generates INSERT, UPDATE and DELETE statements, both simple and with generated subqueries.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Generator, KEYS, Statement, Type, VIEWS};
 

@@ -99,7 +99,9 @@ fn exporter_sends_its_headers_over_https_only_to_a_trusted_collector() -> Result
     let generate = || rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]);
     let (own, other) = (generate()?, generate()?);
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let config = ServerConfig::builder().with_no_client_auth();
+    let config = ServerConfig::builder_with_provider(cortex_tls::provider())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key.into())?);
     for (trusted, is_own) in [(&own, true), (&other, false)] {
         let file = tempfile::NamedTempFile::new()?;

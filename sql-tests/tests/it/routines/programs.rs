@@ -3,7 +3,7 @@
 
 use anyhow::{Result, ensure};
 use cortex_sql_tests::{Client, CortexServer, postgres::Postgres};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::outcome;
 

@@ -20,7 +20,7 @@ use cortex_sql_tests::{
     raft::replicate,
     server::binary,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{Device, Relay, rows};
 use crate::subscriptions::move_slots;

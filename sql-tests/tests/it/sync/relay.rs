@@ -60,7 +60,7 @@ impl Relay {
     fn passes(&self, bytes: &[u8], is_request: bool, loses: &AtomicBool) -> bool {
         self.n_bytes.fetch_add(bytes.len(), SeqCst);
         if bytes.starts_with(b"POST /v1/sync/push") {
-            let taken = self.n_to_lose.fetch_update(SeqCst, SeqCst, |it| it.checked_sub(1));
+            let taken = self.n_to_lose.try_update(SeqCst, SeqCst, |it| it.checked_sub(1));
             loses.store(taken.is_ok(), SeqCst);
         } else if !is_request && loses.load(SeqCst) {
             self.n_lost.fetch_add(1, SeqCst);

@@ -48,7 +48,7 @@ pub(super) fn encode(value: &ScalarValue) -> Result<Encoded, CodecError> {
         false => Some(elements(&list.value(0))?),
     };
     let list = List { item: item.encode_to_vec(), elements };
-    let bytes = postcard::to_stdvec(&list).map_err(|error| malformed(error.to_string()))?;
+    let bytes = postcard::to_vec(&list).map_err(|error| malformed(error.to_string()))?;
     Ok(Encoded::Nested([&[CONSTANT][..], &bytes].concat()))
 }
 

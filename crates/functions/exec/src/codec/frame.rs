@@ -88,7 +88,7 @@ pub(super) struct Nodes<B> {
 }
 
 pub(super) fn write(header: &Header, nodes: Nodes<Vec<u8>>) -> Result<Bytes, CodecError> {
-    let header = postcard::to_stdvec(header).map_err(|error| malformed(error.to_string()))?;
+    let header = postcard::to_vec(header).map_err(|error| malformed(error.to_string()))?;
     let all = || nodes.plans.iter().chain(&nodes.expressions);
     let bytes = 12 + header.len() + all().map(|node| 4 + node.len()).sum::<usize>();
     if bytes > BYTES_MAX {

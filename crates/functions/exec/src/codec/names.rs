@@ -294,7 +294,7 @@ fn native_window(name: &str) -> Result<Arc<WindowUDF>, CodecError> {
 }
 
 fn put(name: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    let bytes = postcard::to_stdvec(name).map_err(|error| malformed(error.to_string()))?;
+    let bytes = postcard::to_vec(name).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
     Ok(())
 }

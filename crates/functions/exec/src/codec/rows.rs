@@ -40,7 +40,7 @@ pub(super) fn encode(exec: &BroadcastRowsExec, out: &mut Vec<u8>) -> Result<(), 
     }
     let schema = encode_schema(exec.schema_ref())?;
     let rows = Rows { number: exec.number(), schema, stream: &stream };
-    let bytes = postcard::to_stdvec(&rows).map_err(|error| malformed(error.to_string()))?;
+    let bytes = postcard::to_vec(&rows).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
     Ok(())
 }

@@ -139,7 +139,7 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
         batch_rows: *batch_rows,
         ordering,
     };
-    let bytes = postcard::to_stdvec(&scan).map_err(|error| malformed(error.to_string()))?;
+    let bytes = postcard::to_vec(&scan).map_err(|error| malformed(error.to_string()))?;
     out.extend_from_slice(&bytes);
     // The descriptors of this format lack these fields. Only a cluster that knows them has such
     // indexes. An index with included columns also has `omits_slot`.
@@ -148,11 +148,11 @@ pub(super) fn encode(scan: &TableScanExec, out: &mut Vec<u8>) -> Result<(), Code
     }
     if has_all_parts || table.indexes.iter().any(|index| !index.included.is_empty()) {
         let included: Vec<_> = table.indexes.iter().map(|index| &index.included).collect();
-        out.extend(postcard::to_stdvec(&included).map_err(|error| malformed(error.to_string()))?);
+        out.extend(postcard::to_vec(&included).map_err(|error| malformed(error.to_string()))?);
     }
     out.extend(has_all_parts.then_some(u8::from(table.omits_slot)));
     if let Some(family) = family {
-        out.extend(postcard::to_stdvec(&family).map_err(|error| malformed(error.to_string()))?);
+        out.extend(postcard::to_vec(&family).map_err(|error| malformed(error.to_string()))?);
     }
     Ok(())
 }

@@ -41,11 +41,9 @@ pub(super) fn encode(
         keys: node.keys.iter().map(key).collect::<Result<_>>()?,
     };
     let inputs = node.input.iter().map(|it| converter.execution_plan_to_proto(it, &NameCodec));
-    let extension = PhysicalExtensionNode {
-        node: postcard::to_extend(&encoded, vec![SHUFFLE])
-            .map_err(|it| malformed(it.to_string()))?,
-        inputs: inputs.collect::<Result<_>>()?,
-    };
+    let mut bytes = vec![SHUFFLE];
+    postcard::to_extend(&encoded, &mut bytes).map_err(|it| malformed(it.to_string()))?;
+    let extension = PhysicalExtensionNode { node: bytes, inputs: inputs.collect::<Result<_>>()? };
     Ok(PhysicalPlanNode { physical_plan_type: Some(PhysicalPlanType::Extension(extension)) })
 }
 

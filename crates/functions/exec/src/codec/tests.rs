@@ -48,7 +48,7 @@ use datafusion::{
     },
 };
 use futures::stream;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
     CodecError, EXPRESSION_DEPTH_MAX, PLAN_DEPTH_MAX, STACK_BYTES, VERSION, decode, encode,

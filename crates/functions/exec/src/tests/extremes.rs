@@ -10,7 +10,7 @@ use cortex_kernels::{
     scalar,
 };
 use cortex_shard_api::{Datum, SqlType, ValueError, types::RangeType, value::text::parse};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::session::EvalContext;
 

@@ -28,7 +28,7 @@ use datafusion::{
     physical_expr::create_physical_expr,
     prelude::{SessionConfig, SessionContext, col},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     lower,

@@ -1,7 +1,7 @@
 //! Mathematical functions on integers, floats and numerics.
 
 use cortex_shard_api::{Datum, SqlType, ValueError, ValueErrorKind, value::Numeric};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     arithmetic::float8_result,

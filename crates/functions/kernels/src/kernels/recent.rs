@@ -7,7 +7,7 @@ use cortex_shard_api::{
     value::{ArrayValue, Dimension, Numeric, text::parse_with_typmod},
 };
 use num_bigint::{BigInt, Sign};
-use rand::{Rng, seq::SliceRandom};
+use rand::{RngExt, seq::SliceRandom};
 
 use super::{
     call::{Call, Result, error, invalid_parameter},

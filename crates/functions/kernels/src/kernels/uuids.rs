@@ -92,7 +92,7 @@ fn in_time_order(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = ((elapsed.as_nanos() << 12) / 1_000_000) as u64;
     let next = |last: u64| now.max(last + 1);
-    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(next(it)));
+    let last = LAST.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(next(it)));
     let steps = next(last.unwrap_or_default());
     let mut millis = (steps >> 12) as i64;
     if let Some(by) = args.first() {

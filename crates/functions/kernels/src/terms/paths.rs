@@ -3,7 +3,7 @@
 use cortex_shard_api::value::ltree::labels;
 
 pub(super) fn of_labels<'a>(labels: impl Iterator<Item = &'a str>) -> Vec<u8> {
-    labels.flat_map(|label| label.bytes().chain([b'.'])).collect()
+    labels.flat_map(|label| label.bytes().chain(*b".")).collect()
 }
 
 /// Returns the terms of a path and of its ancestors, or `None` if there are more than `limit`.

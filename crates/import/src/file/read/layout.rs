@@ -16,7 +16,7 @@ use crate::{
     sql::shown,
 };
 
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// The layout is detected from this many rows or bytes, whichever is less.
 const SAMPLE_ROWS: usize = 200;

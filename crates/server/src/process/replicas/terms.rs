@@ -77,7 +77,7 @@ impl Host {
                     self.log_outdated_leader(id, follower);
                     let _parked = self.park(id);
                     // No retry: the follower may be down by then.
-                    return std::future::pending().await;
+                    std::future::pending::<Infallible>().await;
                 }
                 Err(error) => tracing::debug!(shard = %id, %error, "could not compare the logs"),
             }

@@ -80,7 +80,7 @@ fn groups(value: &Numeric) -> (Vec<u16>, i32) {
 
 /// Reads the wire's form.
 pub(crate) fn from_wire(bytes: &[u8]) -> Result<Numeric, ValueError> {
-    let mut words = bytes.chunks_exact(2).map(|word| u16::from_be_bytes([word[0], word[1]]));
+    let mut words = bytes.as_chunks::<2>().0.iter().map(|word| u16::from_be_bytes(*word));
     let mut next = || words.next().ok_or_else(|| invalid("insufficient data left in message"));
     let (count, weight, sign, scale) = (next()?, next()? as i16, next()?, next()?);
     if bytes.len() != 8 + usize::from(count) * 2 {

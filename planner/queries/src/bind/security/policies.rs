@@ -57,7 +57,12 @@ impl Visitor for FindQuery {
 fn with_arrays(condition: &ast::Expr) -> ast::Expr {
     let mut condition = condition.clone();
     let ControlFlow::Continue(()) = walk::expressions_mut(&mut condition, |expr| {
-        if let ast::Expr::InSubquery { expr: value, subquery, negated: false } = expr
+        if let ast::Expr::In {
+            expr: value,
+            target: ast::InTarget::Subquery(subquery),
+            negated: false,
+            global: false,
+        } = expr
             && !matches!(**value, ast::Expr::Tuple(_))
             && let Ok(parsed) = parse_expr(&format!(
                 "(({}) = ANY (ARRAY({})))",

@@ -92,13 +92,7 @@ impl Speller<'_> {
                 }))
             {
                 let expr = Box::new(value.clone());
-                *value = Expr::Cast {
-                    kind: CastKind::Cast,
-                    expr,
-                    data_type,
-                    array: false,
-                    format: None,
-                };
+                *value = Expr::Cast { kind: CastKind::Cast, expr, data_type, format: None };
             }
         }
     }

@@ -179,9 +179,10 @@ impl Constants<'_> {
         }
         let (before, after) = (self.change.before, self.change.after);
         match ty {
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
-                self.type_name(element).and(None)
-            }
+            DataType::Array(
+                ArrayElemTypeDef::SquareBracket(element, _)
+                | ArrayElemTypeDef::Qualified(element, _),
+            ) => self.type_name(element).and(None),
             DataType::Custom(written, _)
                 if let Ok((schema, name)) = split_name(written)
                     && let Ok(Some((ty, domain))) =

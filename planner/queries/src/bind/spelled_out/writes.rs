@@ -6,9 +6,9 @@ use cortex_shard_api::{Oid, TypeMod, value::row_type::RowTypeId};
 use cortex_sql_parser::{marks, walk};
 use sqlparser::ast::{
     Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, Insert, Merge, MergeAction, MergeInsertKind, ObjectName,
-    ObjectNamePart, OnConflictAction, OnInsert, SelectItem, SetExpr, Spanned, Statement,
-    TableFactor, TableObject, TableWithJoins, UpdateTableFromKind, Values,
+    FunctionArguments, Ident, Insert, Merge, MergeAction, MergeInsertKind, MergeUpdateExpr,
+    MergeUpdateKind, ObjectName, ObjectNamePart, OnConflictAction, OnInsert, SelectItem, SetExpr,
+    Spanned, Statement, TableFactor, TableObject, TableWithJoins, UpdateTableFromKind, Values,
 };
 
 use super::{Speller, drop_implied_aliases, from_names::FromClause, in_front};
@@ -177,7 +177,7 @@ impl Speller<'_> {
         }
         let Some(OnInsert::OnConflict(conflict)) = &mut insert.on else { return };
         match &mut conflict.conflict_target {
-            Some(ConflictTarget::Columns(columns)) => {
+            Some(ConflictTarget::Columns { columns, .. }) => {
                 columns.iter_mut().for_each(|it| _ = self.rename_column(it))
             }
             Some(ConflictTarget::OnConstraint(name)) => _ = self.rename_constraint(name),
@@ -191,13 +191,17 @@ impl Speller<'_> {
     fn merge(&mut self, merge: &mut Merge) {
         for clause in &mut merge.clauses {
             match &mut clause.action {
-                MergeAction::Update(update) => self.assignments(&mut update.assignments),
+                MergeAction::Update(MergeUpdateExpr {
+                    kind: MergeUpdateKind::Set(list), ..
+                }) => self.assignments(list),
                 MergeAction::Insert(insert) => {
                     if let MergeInsertKind::Values(values) = &insert.kind {
                         self.column_list(&mut insert.columns, row_width(values));
                     }
                 }
-                MergeAction::Delete { .. } => {}
+                MergeAction::Update(_)
+                | MergeAction::Delete { .. }
+                | MergeAction::DoNothing { .. } => {}
             }
         }
     }

@@ -93,7 +93,7 @@ impl Binder<'_> {
                 named(written, &fold_ident(last_ident(name)?)).map(Some)
             }
             // A computed column of a view can match an index on its expression.
-            Some(ConflictTarget::Columns(columns)) if written.view().is_some() => {
+            Some(ConflictTarget::Columns { columns, .. }) if written.view().is_some() => {
                 let scope = self.target_row(written)?.scope;
                 let keys = columns.iter().map(|ident| {
                     let name = std::slice::from_ref(ident);
@@ -102,7 +102,7 @@ impl Binder<'_> {
                 });
                 find(table, &keys.collect::<Result<Vec<_>, _>>()?, None).map(Some)
             }
-            Some(ConflictTarget::Columns(columns)) => {
+            Some(ConflictTarget::Columns { columns, .. }) => {
                 let key = |ident: &Ident| {
                     let position = self.target_column(written, ident)?;
                     let ty = table.descriptor.columns[position].ty;

@@ -159,6 +159,12 @@ impl Binder<'_> {
                 values.rows.first().map_or(&[][..], |row| &row.content)
             }
             MergeInsertKind::Row => &[],
+            MergeInsertKind::Wildcard => {
+                return Err(PlanError::unsupported(
+                    "INSERT * is not supported",
+                    "List the values.",
+                ));
+            }
         };
         let (table, overriding) = (&target.table, Overriding::of_merge(insert));
         check_width(

@@ -183,7 +183,7 @@ impl Binder<'_> {
         (takes, outputs): (&TypedExpr, &mut Outputs),
     ) -> Result<Option<MergeAction>, PlanError> {
         let (command, change) = match &clause.action {
-            ast::MergeAction::Update(update) if update.assignments.is_empty() => {
+            ast::MergeAction::DoNothing { .. } => {
                 // Without this, a statement of DO NOTHING alone would need no privilege.
                 self.note_written(target, Privileges::SELECT, &[]);
                 return Ok(None);
@@ -234,10 +234,16 @@ impl Binder<'_> {
         update: &MergeUpdateExpr,
         (takes, outputs): (&TypedExpr, &mut Outputs),
     ) -> Result<MergeChange, PlanError> {
-        let assigned = self.assigned_positions(target, &update.assignments)?;
+        let ast::MergeUpdateKind::Set(assignments) = &update.kind else {
+            return Err(PlanError::unsupported(
+                "UPDATE SET * is not supported",
+                "List the columns.",
+            ));
+        };
+        let assigned = self.assigned_positions(target, assignments)?;
         self.note_written(target, Privileges::UPDATE, &assigned);
         self.note_triggers(&target.table, TriggerEvent::Update, &assigned);
-        let mut new = self.bind_assignments(target, &update.assignments, scope, Clause::Update)?;
+        let mut new = self.bind_assignments(target, assignments, scope, Clause::Update)?;
         assigned.iter().try_for_each(|position| refuse_shard_key(&target.table, *position))?;
         let columns = target.table.descriptor.live_columns().zip(&join.target.columns).enumerate();
         let values = columns.map(|(place, ((position, _), old))| {

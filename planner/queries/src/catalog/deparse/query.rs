@@ -13,8 +13,8 @@ use cortex_sql_parser::{
 use sqlparser::ast::{
     CteAsMaterialized, Distinct, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
     GroupByExpr, Ident, Join, JoinConstraint, JoinOperator, LimitClause, NamedWindowExpr, NonBlock,
-    ObjectName, OrderByExpr, OrderByKind, Query, Select, SelectItem, SetExpr, SetOperator,
-    SetQuantifier, Spanned, TableFactor, TableWithJoins, Value, Values, With,
+    ObjectName, OrderByExpr, OrderByKind, OrderBySort, Query, Select, SelectItem, SetExpr,
+    SetOperator, SetQuantifier, Spanned, TableFactor, TableWithJoins, Value, Values, With,
 };
 
 use super::{
@@ -331,9 +331,9 @@ impl QueryPrinter<'_> {
         print: &dyn Fn(&Expr) -> Option<Text>,
     ) -> Option<Text> {
         let keys = keys.iter().map(|key| {
-            let words = match (key.options.asc, key.options.nulls_first) {
-                (Some(false), Some(false)) => " DESC NULLS LAST",
-                (Some(false), _) => " DESC",
+            let words = match (&key.options.sort, key.options.nulls_first) {
+                (Some(OrderBySort::Desc), Some(false)) => " DESC NULLS LAST",
+                (Some(OrderBySort::Desc), _) => " DESC",
                 (_, Some(true)) => " NULLS FIRST",
                 _ => "",
             };
@@ -379,7 +379,7 @@ impl QueryPrinter<'_> {
                 let alias = alias.map(|alias| name_of(alias).into());
                 text.then(Text::call(" USING ", names)).then_some(" AS ", alias)
             }
-            Some(JoinConstraint::Natural) => return None,
+            Some(JoinConstraint::Natural | JoinConstraint::UsingAlias(..)) => return None,
         })
     }
 

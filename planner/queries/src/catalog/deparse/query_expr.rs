@@ -10,7 +10,7 @@ use cortex_shard_api::{
 };
 use cortex_sql_parser::{print_expr, walk};
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, Query,
+    AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, InTarget, Query,
     SelectItem, SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan,
 };
 
@@ -147,16 +147,21 @@ impl<'a> QueryPrinter<'a> {
             Expr::ILike { negated, expr: arg, pattern, escape_char: None, any: false } => {
                 self.binary(arg, if *negated { "!~~*" } else { "~~*" }, pattern)
             }
-            Expr::InList { expr: arg, list, negated } => self.in_list(arg, list, *negated),
+            Expr::In { expr: arg, target: InTarget::List(list), negated, global: false } => {
+                self.in_list(arg, list, *negated)
+            }
             Expr::AnyOp { left, compare_op, right, .. } => {
                 self.quantified(left, &operator_name(compare_op), right, false)
             }
             Expr::AllOp { left, compare_op, right } => {
                 self.quantified(left, &operator_name(compare_op), right, true)
             }
-            Expr::InSubquery { expr: left, subquery, negated } => {
-                Some(self.sublink(left, "=", subquery, false)?.negated_if(*negated))
-            }
+            Expr::In {
+                expr: left,
+                target: InTarget::Subquery(subquery),
+                negated,
+                global: false,
+            } => Some(self.sublink(left, "=", subquery, false)?.negated_if(*negated)),
             Expr::Exists { subquery, negated } => {
                 Some(Node::Exists(self.subquery(subquery)?).negated_if(*negated))
             }
@@ -252,9 +257,10 @@ impl<'a> QueryPrinter<'a> {
     /// Returns the domain that `ty` names, and whether `ty` is an array of it.
     fn domain_of(&self, ty: &DataType) -> Option<(&'a UserType, bool)> {
         match ty {
-            DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => {
-                Some((self.domain_of(element)?.0, true))
-            }
+            DataType::Array(
+                ArrayElemTypeDef::SquareBracket(element, _)
+                | ArrayElemTypeDef::Qualified(element, _),
+            ) => Some((self.domain_of(element)?.0, true)),
             DataType::Custom(name, _) if data_type(ty).is_err() => {
                 let mut parts = name_parts(name);
                 let name = parts.pop()?;

@@ -199,7 +199,10 @@ fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
                 let is_of_extension = data_type(ty)
                     .is_ok_and(|it| it.ty.element().unwrap_or(it.ty).is_of_extension());
                 let element = match ty {
-                    DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => &mut **element,
+                    DataType::Array(
+                        ArrayElemTypeDef::SquareBracket(element, _)
+                        | ArrayElemTypeDef::Qualified(element, _),
+                    ) => &mut **element,
                     other => other,
                 };
                 if let (DataType::Custom(name, _), true) = (element, is_of_extension) {

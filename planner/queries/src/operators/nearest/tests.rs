@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::ready};
 use bytes::Bytes;
 use cortex_shard_api::{LogIndex, client::StoredRow};
 use futures::FutureExt;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
 

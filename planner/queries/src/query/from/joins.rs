@@ -360,6 +360,13 @@ impl Binder<'_> {
                 .map(fold_ident)
                 .collect::<Vec<_>>(),
             JoinConstraint::Natural => common_columns(&left, &right),
+            // The grammar puts the alias among the names of `Using`.
+            JoinConstraint::UsingAlias(..) => {
+                return Err(PlanError::unsupported(
+                    "this form of USING is not supported",
+                    "Use ON.",
+                ));
+            }
         };
         let (mut scope, predicate) = self.join_using(left, right, join_type, &names)?;
         if let JoinConstraint::Using(written) = constraint

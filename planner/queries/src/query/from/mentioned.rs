@@ -46,7 +46,9 @@ impl Names {
                     parts.filter_map(|part| part.as_ident()).for_each(|ident| self.add(ident));
                 }
                 Some(JoinConstraint::On(_) | JoinConstraint::None) => {}
-                Some(JoinConstraint::Natural) | None => return ControlFlow::Break(()),
+                Some(JoinConstraint::Natural | JoinConstraint::UsingAlias(..)) | None => {
+                    return ControlFlow::Break(());
+                }
             }
         }
         ControlFlow::Continue(())

@@ -111,7 +111,7 @@ impl RecentFilters {
         table: &TableDescriptor,
     ) -> Arc<Filter> {
         let settled = scalar::settle(filter, parameters, &EvalContext::default());
-        let Ok(encoded) = postcard::to_allocvec(&settled) else {
+        let Ok(encoded) = postcard::to_vec(&settled) else {
             return Arc::new(Filter::new(&settled, table));
         };
         let mut kept = self.0.lock();

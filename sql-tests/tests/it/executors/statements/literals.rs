@@ -4,7 +4,7 @@
 //! the other names that `Generator::value` accepts.
 
 use cortex_sql_tests::client::Parameter;
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 

@@ -12,7 +12,7 @@ use std::{
 };
 
 use cortex_sql_tests::client::Parameter;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use self::literals::mark;
 

@@ -1,6 +1,6 @@
 //! Generates lists, windows, set operations, DISTINCT ON and recursion over few rows.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 

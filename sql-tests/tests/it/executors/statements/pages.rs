@@ -1,6 +1,6 @@
 //! Pages of whole rows: a total order, a keyset condition, LIMIT and OFFSET.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::Generator;
 

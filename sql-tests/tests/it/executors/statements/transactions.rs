@@ -1,6 +1,6 @@
 //! Transaction blocks and savepoints around the generated statements.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Generator, Kind, Statement};
 

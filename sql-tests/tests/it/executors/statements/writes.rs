@@ -1,6 +1,6 @@
 //! INSERT, UPDATE and DELETE. Every write keeps `id` and `code` unique within its table.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Generator, literals::mark};
 

@@ -89,7 +89,8 @@ fn is_json(_: &Call<'_>, args: &[Datum]) -> Result<Datum> {
 fn object(call: &Call<'_>, args: &[Datum]) -> Result<Datum> {
     let clauses = text(&args[0])?;
     let (mut keys, mut members) = (Vec::new(), Vec::new());
-    for (pair, types) in args[2..].chunks_exact(2).zip(call.args[2..].chunks_exact(2)) {
+    for (pair, types) in args[2..].as_chunks::<2>().0.iter().zip(call.args[2..].as_chunks::<2>().0)
+    {
         if pair[0].is_null() {
             return error(ValueErrorKind::NullNotAllowed, "null value not allowed for object key");
         }

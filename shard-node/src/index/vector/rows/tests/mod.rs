@@ -20,7 +20,7 @@ use cortex_shard_api::{
     key, row,
     value::Numeric,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{Added, Matching, Refill, RowVersions};
 use crate::tests::{column, table};
