@@ -5,6 +5,8 @@
 //! revision of the functions that compute them.
 
 pub mod bm25;
+#[doc(hidden)]
+pub mod characters;
 pub mod config;
 #[doc(hidden)]
 pub mod defined;
@@ -25,6 +27,8 @@ pub mod unaccent;
 pub mod vector;
 mod word_input;
 
+use characters::{is_letter, lower_char};
+
 /// The reason why input is rejected, with PostgreSQL's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
@@ -39,16 +43,6 @@ pub enum Error {
 /// The result of an operation of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Returns true for the characters that `iswalpha` accepts in the locale C.UTF-8.
-fn is_letter(c: char) -> bool {
-    c.is_alphabetic() || !c.is_ascii() && c.is_numeric() && is_decimal_digit(c)
-}
-
-/// Returns true for a digit of a script, as opposed to a fraction or a superscript.
-fn is_decimal_digit(c: char) -> bool {
-    matches!(c, '\u{660}'..='\u{1fff}' | '\u{ff10}'..='\u{ff19}')
-}
-
 /// Returns true for the characters that `iswspace` accepts, which excludes no-break spaces.
 fn is_space(c: char) -> bool {
     c.is_whitespace() && !matches!(c, '\u{85}' | '\u{a0}' | '\u{2007}' | '\u{202f}')
@@ -58,6 +52,6 @@ fn is_space(c: char) -> bool {
 fn lower(text: &str) -> String {
     match text.is_ascii() {
         true => text.to_ascii_lowercase(),
-        false => text.chars().map(|c| c.to_lowercase().next().unwrap_or(c)).collect(),
+        false => text.chars().map(lower_char).collect(),
     }
 }

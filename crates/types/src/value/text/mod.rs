@@ -240,11 +240,9 @@ fn parse_uuid(text: &str) -> Result<[u8; 16], ValueError> {
 /// Returns the comparison form of a citext value: each letter in lower case, if that is a single
 /// character.
 pub fn fold_case(text: &str) -> String {
-    let lower = |letter: char| {
-        let mut lower = letter.to_lowercase();
-        if lower.len() == 1 { lower.next().unwrap_or(letter) } else { letter }
-    };
-    text.chars().map(lower).collect()
+    use cortex_text_search::characters::lower_char;
+    // Only `İ` has a lower case of two characters.
+    text.chars().map(|it| if it == 'İ' { it } else { lower_char(it) }).collect()
 }
 
 /// Truncates a name to 63 bytes at a character boundary.

@@ -6,65 +6,25 @@
 
 use std::sync::LazyLock;
 
-/// Characters in steps of one or two, and how far away the other case is.
-struct Range {
-    first: u32,
-    last: u32,
-    step: u32,
-    distance: i32,
-}
+use cortex_text_search::characters::Ranges;
 
-#[derive(Default)]
-struct Letters {
-    lower: Vec<Range>,
-    upper: Vec<Range>,
-    /// Letters and digits.
-    words: Vec<Range>,
-}
+const TABLE: &str = include_str!("letters.tsv");
 
-static LETTERS: LazyLock<Letters> = LazyLock::new(|| {
-    let mut letters = Letters::default();
-    for line in include_str!("letters.tsv").lines() {
-        let fields: Vec<&str> = line.split('\t').collect();
-        let [kind, first, last, step, distance] = fields[..] else { continue };
-        let code = |text| u32::from_str_radix(text, 16).unwrap_or_default();
-        let range = Range {
-            first: code(first),
-            last: code(last),
-            step: step.parse().unwrap_or(1),
-            distance: distance.parse().unwrap_or_default(),
-        };
-        match kind {
-            "lower" => letters.lower.push(range),
-            "upper" => letters.upper.push(range),
-            _ => letters.words.push(range),
-        }
-    }
-    letters
-});
-
-fn find(ranges: &[Range], c: char) -> Option<&Range> {
-    let code = u32::from(c);
-    let behind = ranges.partition_point(|range| range.first <= code);
-    let range = ranges.get(behind.checked_sub(1)?)?;
-    (code <= range.last && (code - range.first).is_multiple_of(range.step)).then_some(range)
-}
-
-fn turned(ranges: &[Range], c: char) -> char {
-    let code = find(ranges, c).and_then(|range| u32::from(c).checked_add_signed(range.distance));
-    code.and_then(char::from_u32).unwrap_or(c)
-}
+static LOWER: LazyLock<Ranges> = LazyLock::new(|| Ranges::parse(TABLE, "lower"));
+static UPPER: LazyLock<Ranges> = LazyLock::new(|| Ranges::parse(TABLE, "upper"));
+/// Letters and digits.
+static WORDS: LazyLock<Ranges> = LazyLock::new(|| Ranges::parse(TABLE, "word"));
 
 pub(crate) fn lower_char(c: char) -> char {
-    if c.is_ascii() { c.to_ascii_lowercase() } else { turned(&LETTERS.lower, c) }
+    if c.is_ascii() { c.to_ascii_lowercase() } else { LOWER.map(c) }
 }
 
 pub(crate) fn upper_char(c: char) -> char {
-    if c.is_ascii() { c.to_ascii_uppercase() } else { turned(&LETTERS.upper, c) }
+    if c.is_ascii() { c.to_ascii_uppercase() } else { UPPER.map(c) }
 }
 
 fn is_in_word(c: char) -> bool {
-    if c.is_ascii() { c.is_ascii_alphanumeric() } else { find(&LETTERS.words, c).is_some() }
+    if c.is_ascii() { c.is_ascii_alphanumeric() } else { WORDS.contains(c) }
 }
 
 pub(crate) fn lower(text: &str) -> String {
