@@ -365,7 +365,7 @@ pub fn modifier_text(modifier: &TypeModifier) -> String {
     }
 }
 
-/// `TRIM([BOTH | LEADING | TRAILING] FROM x)`; with the characters in front it is sqlparser's.
+/// `TRIM([BOTH | LEADING | TRAILING] FROM x [, characters])`; with the characters in front it is sqlparser's.
 fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let sides =
         [(Keyword::BOTH, "btrim"), (Keyword::LEADING, "ltrim"), (Keyword::TRAILING, "rtrim")];
@@ -377,9 +377,9 @@ fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         return None;
     }
     (0..=from).for_each(|_| parser.advance_token());
-    Some(parser.parse_expr().and_then(|text| {
+    Some(parser.parse_comma_separated(Parser::parse_expr).and_then(|args| {
         parser.expect_token(&Token::RParen)?;
-        Ok(call(function, [text]))
+        Ok(call_of(Ident::new(function), args))
     }))
 }
 

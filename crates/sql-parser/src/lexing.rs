@@ -122,18 +122,19 @@ fn continued(tokens: &[TokenWithSpan]) -> Option<usize> {
     None
 }
 
+pub(super) const JUNK_AFTER_NUMBER: &str = "trailing junk after numeric literal";
+
 /// Returns the first token that PostgreSQL's lexer rejects and sqlparser's accepts, with the
 /// message.
 ///
 /// Without this check, `123abc` would be 123 with an alias.
 pub(super) fn first_invalid(tokens: &[TokenWithSpan]) -> Option<(Span, &'static str)> {
-    const NUMBER: &str = "trailing junk after numeric literal";
     tokens.iter().enumerate().find_map(|(at, TokenWithSpan { token, span })| match token {
         Token::Number(digits, has_suffix) => match tokens.get(at + 1) {
             Some(next) if next.span.start == span.end && begins_with_letter(&next.token) => {
-                Some((span.union(&next.span), NUMBER))
+                Some((span.union(&next.span), JUNK_AFTER_NUMBER))
             }
-            _ => (*has_suffix || radix_of(digits).is_some()).then_some((*span, NUMBER)),
+            _ => (*has_suffix || radix_of(digits).is_some()).then_some((*span, JUNK_AFTER_NUMBER)),
         },
         Token::Placeholder(name) => {
             let number = name.strip_prefix('$')?;
