@@ -336,3 +336,12 @@ fn expressions_of_20000_terms_do_not_end_the_server() -> Result<()> {
     ensure!(rows.rows.len() == 1, "the neighbour's table changed");
     Ok(())
 }
+
+#[test]
+fn a_configuration_error_names_the_line_of_its_key() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("cortexdb.toml");
+    std::fs::write(&file, "shards = 2\nshard = 3\n")?;
+    let mut start = crate::backup::program("start")?;
+    crate::backup::refused(start.arg("--config").arg(file), &["line 2:"])
+}

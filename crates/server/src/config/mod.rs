@@ -300,7 +300,7 @@ fn read_file(named: Option<&Path>) -> Result<File> {
     };
     // The parser's own message is a multi-line diagram.
     let file: File = toml::from_str(&text).map_err(|error| {
-        let line = error.span().map_or(0, |span| text[..span.start].lines().count().max(1));
+        let line = error.span().map_or(0, |span| text[..span.start].split('\n').count());
         anyhow!("{} is invalid: line {line}: {}", path.display(), error.message())
     })?;
     for directory in [&file.data_dir, &file.temp_dir, &file.unix_socket_dir].into_iter().flatten() {
