@@ -17,9 +17,9 @@ RUN cargo build --locked -p cortex-gateway --profile "$PROFILE" \
     && rm -rf target
 
 FROM ${BASE_IMAGE}
-# `cortexdb import postgres://...` runs pg_dump.
+# `cortexdb import postgres://...` runs pg_dump. S3, sync and traces over HTTPS need the root certificates.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends postgresql-client \
+    && apt-get install -y --no-install-recommends ca-certificates postgresql-client \
     && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/cortexdb --shell /usr/sbin/nologin cortexdb \
     && install -d -o cortexdb -g cortexdb -m 0700 /var/lib/cortexdb /etc/cortexdb-certs

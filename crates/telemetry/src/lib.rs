@@ -60,6 +60,8 @@ pub fn init(default_filter: &str) -> Result<()> {
     let filter = EnvFilter::try_new(moved_targets::with_moved_targets(&filter))
         .unwrap_or_else(|_| EnvFilter::new(default_filter));
     let filter = filter.add_directive(format!("{PROGRESS}=info").parse()?);
+    // Each retry would log a rejected certificate, which the request's own error reports.
+    let filter = filter.add_directive("rustls_platform_verifier=off".parse()?);
     let log = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_span_events(FmtSpan::CLOSE);

@@ -344,7 +344,7 @@ fn url_in_place_of_a_path_is_rejected_and_nothing_is_written() -> Result<()> {
 }
 
 #[test]
-fn an_endpoint_without_tls_needs_no_root_certificates() -> Result<()> {
+fn only_an_endpoint_with_tls_needs_root_certificates() -> Result<()> {
     let (empty, listener) = (tempfile::tempdir()?, TcpListener::bind("127.0.0.1:0")?);
     let endpoint = format!("http://{}", listener.local_addr()?);
     thread::spawn(move || {
@@ -354,7 +354,8 @@ fn an_endpoint_without_tls_needs_no_root_certificates() -> Result<()> {
         }
     });
     let mut verify = program("backup")?;
-    verify.args(["s3://bucket/prefix", "--verify"]).env("AWS_ENDPOINT_URL", endpoint);
+    verify.args(["s3://bucket/prefix", "--verify"]).env("AWS_ENDPOINT_URL", &endpoint);
     verify.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", empty.path());
-    refused(&mut verify, &["403 Forbidden"])
+    refused(&mut verify, &["403 Forbidden"])?;
+    refused(verify.env("AWS_ENDPOINT_URL", endpoint.replace("http", "https")), &["SSL_CERT_FILE"])
 }

@@ -98,7 +98,14 @@ impl Store {
             Some(Some(("https", _))) | None => builder.build(),
             Some(_) => bail!("AWS_ENDPOINT_URL must begin with https:// or http://"),
         };
-        let (objects, root) = (Arc::new(client.map_err(flat)?), Key::parse(prefix)?);
+        let client = client.map_err(|error| match flat(error) {
+            error if error.to_string().contains("No CA certificates") => anyhow!(
+                "HTTPS needs root certificates, and the system has none: install \
+                 ca-certificates, or set SSL_CERT_FILE"
+            ),
+            error => error,
+        })?;
+        let (objects, root) = (Arc::new(client), Key::parse(prefix)?);
         Ok(Store {
             objects,
             root,
