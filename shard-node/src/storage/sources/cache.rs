@@ -91,8 +91,7 @@ struct Shared {
     charge: Charge,
 }
 
-/// Rounds down to four significant bits. quick_cache scales its history of evicted keys with each
-/// new capacity and truncates the result, so other sizes would wear that history away.
+/// Rounds down to four significant bits, so that a small change of free memory resizes nothing.
 fn rounded(bytes: u64) -> u64 {
     let bytes = bytes.max(STEP_BYTES);
     bytes & (u64::MAX << (bytes.ilog2() - 3))
