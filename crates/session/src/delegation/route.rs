@@ -168,7 +168,8 @@ async fn of_query(session: &mut Session, query: &QueryPlan, typed: Parameters<'_
 async fn of_write(session: &mut Session, write: &WritePlan, typed: Parameters<'_>) -> Target {
     let (table, parameters) = (&write.bound.table().descriptor, typed.0);
     match (&table.placement, &write.bound) {
-        (Placement::Reference(_), _) => Target::Gateway,
+        // The second is a view with an INSTEAD OF trigger, which no shard stores.
+        (Placement::Reference(_) | Placement::Home(ShardId::TEMPORARY), _) => Target::Gateway,
         (_, BoundWrite::UpdateByKey(update)) => of_key(session, table, &update.key, parameters),
         (_, BoundWrite::DeleteByKey(delete)) => of_key(session, table, &delete.key, parameters),
         (_, BoundWrite::Insert(insert)) if let InsertSource::Values(rows) = &insert.source => {
