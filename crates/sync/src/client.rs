@@ -108,7 +108,15 @@ impl Client {
             // The system may have no root certificates, and plain HTTP needs none.
             builder = builder.tls_certs_only([]);
         }
-        let http = builder.build().map_err(|error| unreachable(&address.origins[0], &error))?;
+        let origin = &address.origins[0];
+        let http = builder.build().map_err(|error| match cortex_tls::lacks_roots(&error) {
+            true => PgError::new(
+                SqlState::CONNECTION_FAILURE,
+                format!("could not sync with {origin}: {}", cortex_tls::NO_ROOTS),
+            )
+            .with_hint("Install ca-certificates, or add ?sslrootcert=file to the URL."),
+            false => unreachable(origin, &error),
+        })?;
         Ok(Client { address, http, preferred: 0 })
     }
 

@@ -12,6 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use cortex_tls::{NO_ROOTS, lacks_roots};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::{
     ClientConfigKey, Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode,
@@ -59,7 +60,10 @@ fn plain_client(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
     let builder = builder.with_allow_http(true);
     // Where the certificates exist, a service for credentials may need them.
     let without_roots = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
-    builder.clone().build().or_else(|_| builder.with_config(without_roots, "true").build())
+    match builder.clone().build() {
+        Err(error) if lacks_roots(&error) => builder.with_config(without_roots, "true").build(),
+        built => built,
+    }
 }
 
 /// Like `canonicalize`, for a path whose end may not exist.
@@ -98,12 +102,9 @@ impl Store {
             Some(Some(("https", _))) | None => builder.build(),
             Some(_) => bail!("AWS_ENDPOINT_URL must begin with https:// or http://"),
         };
-        let client = client.map_err(|error| match flat(error) {
-            error if error.to_string().contains("No CA certificates") => anyhow!(
-                "HTTPS needs root certificates, and the system has none: install \
-                 ca-certificates, or set SSL_CERT_FILE"
-            ),
-            error => error,
+        let client = client.map_err(|error| match lacks_roots(&error) {
+            true => anyhow!("{NO_ROOTS}: install ca-certificates, or set SSL_CERT_FILE"),
+            false => flat(error),
         })?;
         let (objects, root) = (Arc::new(client), Key::parse(prefix)?);
         Ok(Store {

@@ -8,10 +8,14 @@ mod relay;
 mod schema;
 mod traffic;
 
-use std::sync::{Arc, atomic::Ordering::SeqCst};
+use std::{
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    sync::{Arc, atomic::Ordering::SeqCst},
+};
 
 use anyhow::{Context, Result, ensure};
-use cortex_sql_tests::{Client, CortexServer, patience::await_value};
+use cortex_sql_tests::{Client, CortexServer, patience::await_value, server::binary};
 
 use self::relay::Relay;
 use crate::{
@@ -35,6 +39,14 @@ fn fails(client: &mut Client, sql: &str, code: &str) -> Result<()> {
     let result = client.simple(sql);
     ensure!(result.as_ref().err().and_then(|it| it.code()) == Some(code), "{sql}: {result:?}");
     Ok(())
+}
+
+/// Starts a server of one shard through a new script that sets these environment variables.
+fn server_with(variables: &str, script: &Path) -> Result<CortexServer> {
+    let text = format!("#!/bin/sh\n{variables} exec '{}' \"$@\"\n", binary()?.display());
+    std::fs::write(script, text)?;
+    std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o755))?;
+    CortexServer::start_binary(script, 1)
 }
 
 /// A server with three shards, whose HTTP port is behind a relay.
@@ -261,6 +273,25 @@ fn device_that_is_restored_from_pg_dump_resumes_its_queue() -> Result<()> {
 }
 
 /// The page's blocks begin with a comment that names their side.
+#[test]
+fn only_a_url_with_tls_needs_root_certificates() -> Result<()> {
+    let (cluster, empty) = (Cluster::start(NOTES)?, tempfile::tempdir()?);
+    let variables = format!("SSL_CERT_FILE=/dev/null SSL_CERT_DIR='{}'", empty.path().display());
+    let mut device = Device::start(server_with(&variables, &empty.path().join("cortexdb"))?)?;
+    let mut syncs = |name: &str, scheme: &str| {
+        device.run(&format!(
+            "CREATE SUBSCRIPTION {name} CONNECTION '{scheme}://postgres@{}' PUBLICATION p \
+             WITH (sync = true, enabled = false)",
+            cluster.address
+        ))?;
+        device.run(&format!("SELECT * FROM cortex.sync('{name}')"))
+    };
+    let error = format!("{:#}", syncs("secure", "https").err().context("HTTPS without roots")?);
+    ensure!(error.contains("HTTPS needs root certificates"), "{error}");
+    assert_eq!(syncs("plain", "http")?, "0|6|0");
+    Ok(())
+}
+
 #[test]
 fn examples_of_the_manual_run() -> Result<()> {
     let (mut cluster, text) = (Cluster::start("SELECT")?, page("docs/sync.md")?);

@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    os::unix::fs::PermissionsExt,
     path::Path,
     sync::{Arc, atomic::Ordering::SeqCst},
     thread,
@@ -18,11 +17,10 @@ use cortex_sql_tests::{
     cluster::{ClusterServer, Node, free_port},
     patience::{await_value, insist},
     raft::replicate,
-    server::binary,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{Device, Relay, rows};
+use super::{Device, Relay, rows, server_with};
 use crate::subscriptions::move_slots;
 
 const N_ROWS: i64 = 12;
@@ -154,15 +152,9 @@ impl Model {
 /// Starts a device whose clock differs by so many seconds, if libfaketime is given.
 fn device_server(faketime: Option<&Path>, seconds: i64, directory: &Path) -> Result<CortexServer> {
     let Some(library) = faketime else { return CortexServer::start(1) };
-    let script = directory.join(format!("cortexdb{seconds}"));
     let variables =
         format!("LD_PRELOAD='{}' DONT_FAKE_MONOTONIC=1 FAKETIME={seconds:+}", library.display());
-    std::fs::write(
-        &script,
-        format!("#!/bin/sh\n{variables} exec '{}' \"$@\"\n", binary()?.display()),
-    )?;
-    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
-    let server = CortexServer::start_binary(&script, 1)?;
+    let server = server_with(&variables, &directory.join(format!("cortexdb{seconds}")))?;
     let now = std::time::UNIX_EPOCH.elapsed()?.as_secs().cast_signed();
     let is_skewed = format!("SELECT abs(extract(epoch FROM now()) - {}) < 60", now + seconds);
     ensure!(rows(&mut server.connect()?, &is_skewed)? == "t", "the clock is not skewed");
