@@ -13,6 +13,7 @@ use cortex_shard_api::{
     descriptor::IndexDescriptor,
     key::{is_owned, storage_prefix, terms::Term},
 };
+use parking_lot::RwLockWriteGuard;
 
 use super::{
     cache::{Change, IndexCache, List},
@@ -169,6 +170,8 @@ impl<'a> Reader<'a> {
                 }
             }
             self.cache.charge.set(documents.bytes());
+            // A plain unlock would let this loop take the lock again before a waiting search.
+            RwLockWriteGuard::unlock_fair(documents);
         }
         if !numbered.is_empty() {
             Arc::make_mut(postings).apply(numbered);
