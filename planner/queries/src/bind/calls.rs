@@ -9,7 +9,7 @@ use cortex_functions::registry::{self, CastContext, ResolvedCall};
 use cortex_shard_api::{Datum, SqlType, TypeMod};
 use sqlparser::ast::{
     DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause,
-    FunctionArguments, NullTreatment, OrderByExpr, WindowType,
+    FunctionArguments, NullTreatment, OrderByExpr, OrderBySort, WindowType,
 };
 
 use super::{
@@ -621,11 +621,16 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<SortKey, PlanError> {
         let expr = self.bind_typed(&key.expr, scope, clause)?;
-        let ascending = key.options.sort != Some(sqlparser::ast::OrderBySort::Desc);
-        let nulls_first = key.options.nulls_first.unwrap_or(!ascending);
+        let (ascending, nulls_first) = sort_direction(key);
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
+}
+
+/// Returns whether a sort key is ascending, and whether its NULLs come first.
+pub(crate) fn sort_direction(key: &OrderByExpr) -> (bool, bool) {
+    let ascending = key.options.sort != Some(OrderBySort::Desc);
+    (ascending, key.options.nulls_first.unwrap_or(!ascending))
 }
 
 /// Window arguments may hold aggregates; no argument may hold a window function.

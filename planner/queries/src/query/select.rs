@@ -447,8 +447,7 @@ impl Binder<'_> {
             .map(|key| {
                 let (target, collation) =
                     self.sort_target(&key.expr, items, scope, Clause::OrderBy)?;
-                let ascending = key.options.sort != Some(sqlparser::ast::OrderBySort::Desc);
-                let nulls_first = key.options.nulls_first.unwrap_or(!ascending);
+                let (ascending, nulls_first) = crate::bind::calls::sort_direction(key);
                 Ok(StageSort { target, collation, ascending, nulls_first })
             })
             .collect()

@@ -303,8 +303,7 @@ impl Binder<'_> {
             Some(item) => item.expr.clone(),
             None => self.bind_typed(&key.expr, scope, Clause::OrderBy)?,
         };
-        let ascending = key.options.sort != Some(sqlparser::ast::OrderBySort::Desc);
-        let nulls_first = key.options.nulls_first.unwrap_or(!ascending);
+        let (ascending, nulls_first) = crate::bind::calls::sort_direction(key);
         Ok(SortKey { expr: expr.in_order()?, ascending, nulls_first })
     }
 
