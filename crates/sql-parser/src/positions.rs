@@ -85,9 +85,10 @@ pub(super) fn byte_offset(sql: &str, location: Location) -> usize {
 
 /// Character position from 1, as ErrorResponse has it.
 pub(crate) fn char_position(sql: &str, location: Location) -> Option<usize> {
-    if location.line == 0 {
-        return None;
-    }
-    let bytes = byte_offset(sql, location);
-    Some(sql.get(..bytes).unwrap_or_default().chars().count() + 1)
+    (location.line != 0).then(|| position_of_byte(sql, byte_offset(sql, location)))
+}
+
+/// Returns the position, from 1, of the character at a byte offset.
+pub(crate) fn position_of_byte(sql: &str, offset: usize) -> usize {
+    sql.get(..offset).unwrap_or_default().chars().count() + 1
 }

@@ -7,7 +7,7 @@ use sqlparser::{
 
 use crate::{
     CortexDialect, ParseError, ParseErrorKind, lexing,
-    positions::{byte_offset, char_position},
+    positions::{byte_offset, char_position, position_of_byte},
     unicode_escapes,
 };
 
@@ -55,7 +55,7 @@ fn malformed_number(sql: &str, error: &TokenizerError) -> Option<ParseError> {
     let text = sql[before.len()..].split(|it| !is_part(it)).next()?;
     let syntax = |message: &str| {
         ParseError::new(ParseErrorKind::Syntax, format!("{message} at or near \"{text}\""))
-            .at(Some(before.chars().count() + 1))
+            .at(Some(position_of_byte(sql, before.len())))
     };
     Some(match text.starts_with("._") {
         // sqlparser reads this as a number after `)` and `]`.

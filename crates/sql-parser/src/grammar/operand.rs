@@ -232,21 +232,11 @@ pub(crate) fn parameter_fields(parser: &mut Parser) -> Option<Expr> {
 
 /// Reads the rest of `left [NOT] IN (...)`.
 pub(crate) fn in_list(parser: &mut Parser, left: &Expr, negated: bool) -> Parsing<Expr> {
-    let expr = Box::new(left.clone());
-    parser.parenthesized(|parser| match is_query(parser, 0) {
-        true => Ok(Expr::In {
-            expr,
-            target: InTarget::Subquery(query(parser)?),
-            negated,
-            global: false,
-        }),
-        false => Ok(Expr::In {
-            expr,
-            target: InTarget::List(parser.list(Parser::parse_expr)?),
-            negated,
-            global: false,
-        }),
-    })
+    let target = parser.parenthesized(|parser| match is_query(parser, 0) {
+        true => query(parser).map(InTarget::Subquery),
+        false => parser.list(Parser::parse_expr).map(InTarget::List),
+    })?;
+    Ok(Expr::In { expr: Box::new(left.clone()), target, negated, global: false })
 }
 
 /// True if ANY, SOME or ALL stands `n` tokens ahead.

@@ -3,6 +3,8 @@
 //! Dumps omit the members and name the extension instead. All extensions are built into every
 //! database. `vector` owns the objects of pgvector, and `cortex` owns the schema of that name.
 
+use std::ops::Range;
+
 use cortex_functions::registry;
 use cortex_planner::catalog::{
     Catalog, Table,
@@ -61,9 +63,9 @@ const OPTIONAL: [(&str, Oid, &[&str]); 17] = [
 
 const CORTEX_EXTENSION: Oid = Oid(9_100);
 
-/// Extensions that provide one type, with the first OID of their functions, operators and casts.
-const WITH_TYPE: [(&str, SqlType, u32); 2] =
-    [("citext", SqlType::Citext, 9_010_000), ("hstore", SqlType::Hstore, 9_040_000)];
+/// Extensions whose functions, operators and casts have OIDs apart from the extension's own.
+const MEMBER_OIDS: [(&str, Range<u32>); 2] =
+    [("citext", 9_010_000..9_020_000), ("hstore", 9_040_000..9_050_000)];
 
 /// The extensions whose objects the catalogs list.
 const WITH_MEMBERS: [&str; 9] = [
@@ -190,15 +192,12 @@ fn removes_accents(definition: &ObjectDefinition) -> bool {
 
 /// Returns the name of the extension that owns an OID.
 fn extension_of(object: u32) -> &'static str {
-    let has = |(_, ty, first): &&(&str, SqlType, u32)| {
-        (*first..first + 10_000).contains(&object) || [ty.oid(), ty.oid() + 1].contains(&object)
-    };
     let is_of = |name: &&str| {
         edit::extension(name).is_some_and(|first| (first.0..first.0 + 1_000).contains(&object))
     };
     SqlType::from_oid(object)
         .and_then(BuiltInExtension::name_for_type)
-        .or_else(|| WITH_TYPE.iter().find(has).map(|it| it.0))
+        .or_else(|| MEMBER_OIDS.iter().find(|it| it.1.contains(&object)).map(|it| it.0))
         .or_else(|| WITH_MEMBERS.into_iter().find(is_of))
         .unwrap_or("vector")
 }

@@ -6,6 +6,7 @@
 
 use std::fmt::Write;
 
+use cortex_text_search::characters::lower_char;
 use datetime::DateStyle;
 
 use self::spaces::trim;
@@ -240,7 +241,6 @@ fn parse_uuid(text: &str) -> Result<[u8; 16], ValueError> {
 /// Returns the comparison form of a citext value: each letter in lower case, if that is a single
 /// character.
 pub fn fold_case(text: &str) -> String {
-    use cortex_text_search::characters::lower_char;
     // Only `İ` has a lower case of two characters.
     text.chars().map(|it| if it == 'İ' { it } else { lower_char(it) }).collect()
 }
