@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use cortex_shard_api::{Oid, ScalarExpr, expr::children_mut, types::type_by_name};
-use cortex_sql_parser::fold_ident;
-use sqlparser::ast::{ArrayElemTypeDef, DataType, ObjectName};
+use cortex_sql_parser::{array_types::innermost_type, fold_ident};
+use sqlparser::ast::{DataType, ObjectName};
 
 use super::{Catalog, TypeDefinition, UserType, domain_casts::add_marker, edit::TEMPORARY_SCHEMA};
 
@@ -47,10 +47,7 @@ pub fn new_builtin_name(ty: &mut DataType) -> Option<&mut ObjectName> {
         [part] => part.as_ident().is_some_and(|ident| is_new_builtin(&fold_ident(ident))),
         _ => false,
     };
-    match ty {
-        DataType::Array(
-            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
-        ) => new_builtin_name(element),
+    match innermost_type(ty) {
         DataType::Custom(name, _) if is_new(name) => Some(name),
         _ => None,
     }

@@ -6,9 +6,9 @@
 use std::{convert::Infallible, ops::ControlFlow};
 
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
-    FunctionArguments, Ident, ObjectName, Select, SelectItem, SelectItemQualifiedWildcardKind,
-    Statement, TableFactor, VisitMut, VisitorMut,
+    AccessExpr, DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+    ObjectName, Select, SelectItem, SelectItemQualifiedWildcardKind, Statement, TableFactor,
+    VisitMut, VisitorMut,
 };
 
 use crate::{ParseError, ParseErrorKind, identifiers::fold_ident, walk};
@@ -105,13 +105,8 @@ impl Taker {
     }
 
     fn data_type(&mut self, ty: &mut DataType) {
-        match ty {
-            DataType::Custom(name, _) => self.object(name),
-            DataType::Array(
-                ArrayElemTypeDef::SquareBracket(element, _)
-                | ArrayElemTypeDef::Qualified(element, _),
-            ) => self.data_type(element),
-            _ => {}
+        if let DataType::Custom(name, _) = crate::array_types::innermost_type(ty) {
+            self.object(name);
         }
     }
 

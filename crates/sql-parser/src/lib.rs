@@ -13,6 +13,9 @@ mod bounds;
 
 pub mod marks;
 
+#[doc(hidden)]
+pub mod array_types;
+
 pub mod overriding;
 
 pub mod collation;

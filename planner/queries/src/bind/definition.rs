@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use cortex_functions::registry;
 use cortex_shard_api::{Oid, ScalarExpr, SqlType};
-use sqlparser::ast::{ArrayElemTypeDef, DataType, ObjectNamePart};
+use cortex_sql_parser::array_types::innermost_type;
+use sqlparser::ast::{DataType, ObjectNamePart};
 
 use super::{Binder, resolution::name_parts, types::data_type};
 use crate::catalog::{
@@ -104,14 +105,7 @@ impl Definition {
         if is_built_in && !(self.predates_types && new_builtin_name(&mut ty).is_some()) {
             return None;
         }
-        let mut element = &mut ty;
-        while let DataType::Array(
-            ArrayElemTypeDef::SquareBracket(inner, _) | ArrayElemTypeDef::Qualified(inner, _),
-        ) = element
-        {
-            element = &mut **inner;
-        }
-        let DataType::Custom(written, _) = element else { return None };
+        let DataType::Custom(written, _) = innermost_type(&mut ty) else { return None };
         let [name] = &name_parts(written)[..] else { return None };
         let schema = self.namespace(namespace).search_path.into_iter().find(|schema| {
             namespace.user_type(Some(schema), name).is_some()

@@ -15,9 +15,10 @@ use cortex_shard_api::{
         text,
     },
 };
+use cortex_sql_parser::array_types::element_type;
 use sqlparser::ast::{
-    ArrayElemTypeDef, CharacterLength, DataType, DateTimeField, ExactNumberInfo, Expr, Interval,
-    ObjectName, TimezoneInfo, TypeModifier, Value,
+    CharacterLength, DataType, DateTimeField, ExactNumberInfo, Expr, Interval, ObjectName,
+    TimezoneInfo, TypeModifier, Value,
 };
 
 use super::{
@@ -102,9 +103,7 @@ pub fn data_type(ty: &DataType) -> Result<TypeMod, PlanError> {
         DataType::Regclass => plain(SqlType::Regclass),
         DataType::Text => plain(SqlType::Text),
         DataType::Bytea => plain(SqlType::Bytea),
-        DataType::Array(
-            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
-        ) => {
+        _ if let Some(element) = element_type(ty) => {
             let element = data_type(element)?;
             // Postgres does not keep the number of dimensions: int[][] is int[].
             if element.ty.element().is_some() {

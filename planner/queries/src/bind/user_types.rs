@@ -5,9 +5,9 @@ use cortex_shard_api::{
     Datum, Oid, SqlType, TypeMod,
     value::{ArrayValue, enumerated::EnumValues},
 };
+use cortex_sql_parser::array_types::element_type;
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
-    Subscript,
+    AccessExpr, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Subscript,
 };
 
 use super::{
@@ -34,15 +34,10 @@ impl Binder<'_> {
         if built_in.as_ref().is_ok_and(|it| !it.0.ty.yields_to_users()) {
             return built_in;
         }
-        let (name, is_array) = match ty {
-            DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, false),
-            DataType::Array(
-                ArrayElemTypeDef::SquareBracket(element, _)
-                | ArrayElemTypeDef::Qualified(element, _),
-            ) => match &**element {
-                DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, true),
-                _ => return built_in,
-            },
+        let (name, is_array) = match (element_type(ty).unwrap_or(ty), element_type(ty)) {
+            (DataType::Custom(name, modifiers), element) if modifiers.is_empty() => {
+                (name, element.is_some())
+            }
             _ => return built_in,
         };
         let (schema, name) = split_name(name)?;

@@ -1,7 +1,8 @@
 //! Names of output columns, as PostgreSQL's `FigureColname` chooses them.
 
+use cortex_sql_parser::array_types::element_type;
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, DataType, Expr, FunctionArguments, SelectItem, SetExpr, Subscript,
+    AccessExpr, DataType, Expr, FunctionArguments, SelectItem, SetExpr, Subscript,
 };
 
 use crate::bind::{names::fold_ident, types::data_type};
@@ -95,9 +96,7 @@ fn type_label(ty: &DataType) -> String {
             name.0.last().and_then(|part| part.as_ident()).map(fold_ident).unwrap_or_default()
         }
         // The array's brackets are no part of the name.
-        DataType::Array(
-            ArrayElemTypeDef::SquareBracket(element, _) | ArrayElemTypeDef::Qualified(element, _),
-        ) => type_label(element),
+        _ if let Some(element) = element_type(ty) => type_label(element),
         other => match data_type(other) {
             Ok(ty) => ty.ty.catalog_name().to_owned(),
             Err(_) => other.to_string().to_lowercase(),

@@ -11,7 +11,8 @@ use cortex_shard_api::{
         text::{format, parse_for},
     },
 };
-use sqlparser::ast::{ArrayElemTypeDef, DataType, ObjectNamePart};
+use cortex_sql_parser::array_types::{element_type, innermost_type};
+use sqlparser::ast::{DataType, ObjectNamePart};
 
 use super::{Change, in_front};
 use crate::{
@@ -178,11 +179,10 @@ impl Constants<'_> {
             return None;
         }
         let (before, after) = (self.change.before, self.change.after);
+        if element_type(ty).is_some() {
+            return self.type_name(innermost_type(ty)).and(None);
+        }
         match ty {
-            DataType::Array(
-                ArrayElemTypeDef::SquareBracket(element, _)
-                | ArrayElemTypeDef::Qualified(element, _),
-            ) => self.type_name(element).and(None),
             DataType::Custom(written, _)
                 if let Ok((schema, name)) = split_name(written)
                     && let Ok(Some((ty, domain))) =

@@ -8,10 +8,10 @@ use cortex_shard_api::{
     SqlType, TypeMod,
     value::{ValueSettings, text},
 };
-use cortex_sql_parser::{print_expr, walk};
+use cortex_sql_parser::{array_types::element_type, print_expr, walk};
 use sqlparser::ast::{
-    AccessExpr, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, InTarget, Query,
-    SelectItem, SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan,
+    AccessExpr, BinaryOperator, CaseWhen, DataType, Expr, Ident, InTarget, Query, SelectItem,
+    SetExpr, Subscript, UnaryOperator, Value, ValueWithSpan,
 };
 
 use super::{
@@ -257,10 +257,7 @@ impl<'a> QueryPrinter<'a> {
     /// Returns the domain that `ty` names, and whether `ty` is an array of it.
     fn domain_of(&self, ty: &DataType) -> Option<(&'a UserType, bool)> {
         match ty {
-            DataType::Array(
-                ArrayElemTypeDef::SquareBracket(element, _)
-                | ArrayElemTypeDef::Qualified(element, _),
-            ) => Some((self.domain_of(element)?.0, true)),
+            _ if let Some(element) = element_type(ty) => Some((self.domain_of(element)?.0, true)),
             DataType::Custom(name, _) if data_type(ty).is_err() => {
                 let mut parts = name_parts(name);
                 let name = parts.pop()?;

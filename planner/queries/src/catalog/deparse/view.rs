@@ -3,11 +3,14 @@
 use std::{collections::HashSet, convert::Infallible, ops::ControlFlow};
 
 use cortex_shard_api::value::ValueSettings;
-use cortex_sql_parser::{parse_stored_query, print_ident, print_query, print_select_item, walk};
+use cortex_sql_parser::{
+    array_types::innermost_type, parse_stored_query, print_ident, print_query, print_select_item,
+    walk,
+};
 use sqlparser::{
     ast::{
-        ArrayElemTypeDef, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident,
-        ObjectName, ObjectNamePart, Query, Select, SelectItem, SetExpr, Visitor,
+        BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident, ObjectName,
+        ObjectNamePart, Query, Select, SelectItem, SetExpr, Visitor,
     },
     keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_IDENTIFIER, RESERVED_FOR_TABLE_ALIAS},
     tokenizer::Token,
@@ -198,14 +201,7 @@ fn qualify_extensions(query: &mut Query, printer: &QueryPrinter<'_>) {
             Expr::Cast { data_type: ty, .. } => {
                 let is_of_extension = data_type(ty)
                     .is_ok_and(|it| it.ty.element().unwrap_or(it.ty).is_of_extension());
-                let element = match ty {
-                    DataType::Array(
-                        ArrayElemTypeDef::SquareBracket(element, _)
-                        | ArrayElemTypeDef::Qualified(element, _),
-                    ) => &mut **element,
-                    other => other,
-                };
-                if let (DataType::Custom(name, _), true) = (element, is_of_extension) {
+                if let (DataType::Custom(name, _), true) = (innermost_type(ty), is_of_extension) {
                     in_public(name);
                 }
             }
