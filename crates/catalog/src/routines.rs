@@ -285,7 +285,7 @@ impl Routine {
             _ => ResultKind::Value,
         };
         let header = Header { name: &self.name, parameters: parameters.collect(), result };
-        Ok(match self.language {
+        let mut program = match self.language {
             Language::PlPgSql => plpgsql::compile(&self.body, &header)?,
             Language::Sql => {
                 let is_standard = self.form != BodyForm::Quoted;
@@ -294,7 +294,9 @@ impl Routine {
                     Some(self.oid).filter(|it| is_standard && *it != Oid::INVALID);
                 program
             }
-        })
+        };
+        program.is_polymorphic = self.parameters.iter().any(|it| it.ty.is_polymorphic());
+        Ok(program)
     }
 }
 

@@ -90,7 +90,8 @@ impl Ddl<'_> {
         if not_valid {
             require_upgrade("NOT VALID on a domain")?;
         }
-        let over = self.value_alone(domain.base, domain.collation)?;
+        let mut over = self.value_alone(domain.base, domain.collation)?;
+        over.columns[0].domain = domain.over;
         let expr = self.env.binder.check(&self.namespace(), &over, &check.expr.expr)?;
         let (oid, sql) = (self.catalog.ids.oid()?, check.expr.sql.clone());
         domain.checks.push(DomainCheck { oid, name, expr: expr.clone(), sql, not_valid });

@@ -179,7 +179,9 @@ impl Ddl<'_> {
             let stored = before.catalog.types.get(&old.oid).and_then(|it| it.domain());
             let mut is_changed = false;
             for check in &mut domain.checks {
-                let rewrite = |change: &Change<'_>| change.domain_check(&check.sql, domain.base);
+                let rewrite = |change: &Change<'_>| {
+                    change.domain_check_over(&check.sql, domain.base, domain.over)
+                };
                 let sql = if stored.is_some_and(|it| it.checks.iter().any(|it| it.oid == check.oid))
                 {
                     following(

@@ -359,6 +359,34 @@ fn tablespaces_are_dumped_as_by_postgres() -> Result<()> {
 }
 
 #[test]
+fn restored_calls_keep_their_overloads_for_domains() -> Result<()> {
+    const DEFINITIONS: &str = "
+        CREATE DOMAIN pos AS int CHECK (VALUE > 0); CREATE DOMAIN other AS int;
+        CREATE FUNCTION pos(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 * 100';
+        CREATE FUNCTION f(other) RETURNS text IMMUTABLE LANGUAGE sql AS $$SELECT 'other'$$;
+        CREATE TABLE t (id int PRIMARY KEY, p pos, o other);
+        CREATE VIEW early AS SELECT f(id) FROM t;
+        CREATE FUNCTION f(int) RETURNS text IMMUTABLE LANGUAGE sql AS $$SELECT 'int'$$;
+        ALTER TABLE t ADD CHECK (f(o) || f(o::int) || f(id::other) = 'otherintother'),
+            ADD CHECK (pos(p::int) = 100 * pos(p));
+        CREATE INDEX ON t (f(id::other));
+        CREATE VIEW v AS
+            SELECT f(o) AS a, f(o::int) AS b, f(p) AS c, pos(p) AS d, pos(p::int) AS e FROM t;
+        INSERT INTO t VALUES (1, 2, 3)";
+    if !is_installed("pg_dump") {
+        return Ok(());
+    }
+    let (first, second) = (CortexServer::start(2)?, CortexServer::start(2)?);
+    first.connect()?.simple(DEFINITIONS)?;
+    let dumped = dump(&first.target, &[])?;
+    restore(&second.target, &dumped)?;
+    let rows = second.connect()?.simple("SELECT concat_ws(' ', f, a, b, c, d, e) FROM early, v")?;
+    assert_eq!(rows.text(), [[Some("other other int int 2 200".to_owned())]]);
+    assert_eq!(shown(&dump(&second.target, &[])?), shown(&dumped));
+    Ok(())
+}
+
+#[test]
 fn definitions_of_users_and_large_objects_restore_in_both_directions() -> Result<()> {
     const DEFINITIONS: &str = r#"
         CREATE EXTENSION unaccent; CREATE SCHEMA "Lib";

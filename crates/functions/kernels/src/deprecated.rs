@@ -33,5 +33,6 @@ pub fn choose_overload(
     has_built_ins: bool,
     given: &[SqlType],
 ) -> Result<Option<usize>, ResolveError> {
-    choose_overload_in_path(name, forms, has_built_ins.then_some(0), given)
+    let forms = Vec::from_iter(forms.iter().map(|it| it.clone().into()));
+    choose_overload_in_path(name, &forms, has_built_ins.then_some(0), given)
 }

@@ -74,6 +74,7 @@ pub(super) fn can_travel(prepared: &Prepared, plan: &PreparedPlan) -> bool {
     let columns = prepared.columns.iter().flat_map(|it| it.iter()).map(|it| it.ty.ty);
     is_portable(plan)
         && prepared.rows.is_empty()
+        && plan.access.declared.domains.is_empty()
         && prepared.parameters.iter().copied().chain(columns).all(is_plain)
         && !names_time(&plan.bound_sql)
 }

@@ -3,10 +3,11 @@
 //! A plan is valid for one role and one catalog version, so the check runs once, at bind time. Its
 //! error is raised at each execution, because PostgreSQL prepares and describes such statements.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use cortex_errors::PgError;
 use cortex_planner::{bind::security::Requirements, catalog::Catalog};
+use cortex_shard_api::{Oid, TypeMod};
 
 use crate::session::environment::Environment;
 
@@ -26,8 +27,27 @@ pub(crate) struct Access {
     pub collations: Arc<[cortex_planner::bind::collation::Collated]>,
     /// The encoded settings that the plan's compiled calls have.
     pub fixed_settings: Option<Box<[u8]>>,
-    /// The parameters that have a named row type.
-    pub rows: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    pub declared: DeclaredParameters,
+}
+
+/// The types of parameters that their `SqlType` does not show, by index.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeclaredParameters {
+    pub rows: BTreeMap<usize, TypeMod>,
+    pub domains: BTreeMap<usize, Oid>,
+}
+
+impl DeclaredParameters {
+    /// Resolves the parameter types that a Parse message specifies.
+    pub fn of(oids: &[u32], catalog: &Catalog) -> DeclaredParameters {
+        let mut declared = DeclaredParameters::default();
+        for (at, &oid) in oids.iter().enumerate() {
+            declared.rows.extend(catalog.row_type_by_oid(oid).map(|it| (at, it)));
+            let domain = catalog.type_by_oid(Oid(oid)).and_then(|it| it.domain());
+            declared.domains.extend(domain.map(|_| (at, Oid(oid))));
+        }
+        declared
+    }
 }
 
 impl Access {

@@ -34,7 +34,7 @@ use cortex_sql_parser::database_names::{may_name_database, remove_databases};
 use sqlparser::ast::{LockClause, LockType, Query, Statement};
 
 use super::{
-    access::Access,
+    access::{Access, DeclaredParameters},
     explain,
     plan::{Plan, PreparedPlan, QueryPlan, SearchPlan, SpareQuery, WritePlan},
 };
@@ -96,7 +96,7 @@ pub(crate) fn refreshed(
     }
     let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
     let bind = || prepare_in(env, &plan.parsed, types, plan.access.variables.clone());
-    let fresh = with_row_parameters(env.routines, &prepared.rows, bind)?;
+    let fresh = with_declared(env.routines, &plan.access.declared, bind)?;
     if PreparedPlan::of(&fresh)?.access.read != plan.access.read {
         return Err(PgError::schema_changed("A name in a routine has another meaning now."));
     }
@@ -146,7 +146,7 @@ fn bind(
     check_row_width(columns.as_ref().map_or(0, |columns| columns.len()))?;
     Ok(Prepared {
         parameters: bound.parameters.clone(),
-        rows: bound.access.rows.clone(),
+        rows: bound.access.declared.rows.clone(),
         columns,
         plan: Arc::new(bound),
     })
@@ -267,7 +267,8 @@ pub(crate) fn new_binder<'a>(
     binder.routines.variables = variables.cloned();
     binder.routines.is_row_wise = routines.moves_rows;
     binder.routines.is_maintenance = routines.is_cascade || routines.is_rewriting();
-    binder.routines.row_parameters.clone_from(&routines.row_parameters.lock());
+    let DeclaredParameters { rows, domains } = routines.declared.lock().clone();
+    (binder.routines.row_parameters, binder.routines.parameter_domains) = (rows, domains);
     binder
 }
 
@@ -279,7 +280,8 @@ pub(crate) fn bound_by(
 ) -> Result<Bound, PgError> {
     let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
     let state = &binder.routines;
-    access.rows.clone_from(&state.row_parameters);
+    let (rows, domains) = (state.row_parameters.clone(), state.parameter_domains.clone());
+    access.declared = DeclaredParameters { rows, domains };
     access.fixed_settings.clone_from(&state.fixed_settings);
     access.collations = match &plan {
         Plan::Query(query) => query.bound.collated.as_slice().into(),
@@ -660,14 +662,14 @@ pub(crate) fn prepare_in(
     prepared
 }
 
-/// Binds a statement whose parameters of a named row type are known.
-pub(crate) fn with_row_parameters<T>(
+/// Binds a statement whose parameters of a named row type or a domain are known.
+pub(crate) fn with_declared<T>(
     routines: &Routines,
-    rows: &std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    declared: &DeclaredParameters,
     bind: impl FnOnce() -> T,
 ) -> T {
-    routines.row_parameters.lock().clone_from(rows);
+    routines.declared.lock().clone_from(declared);
     let bound = bind();
-    routines.row_parameters.lock().clear();
+    *routines.declared.lock() = DeclaredParameters::default();
     bound
 }

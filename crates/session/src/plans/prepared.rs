@@ -2,7 +2,7 @@
 //!
 //! `session::run` runs the statement, and `cortex_session_api::names` stores the names.
 
-use std::{collections::BTreeMap, convert::Infallible, ops::ControlFlow, sync::Arc};
+use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::registry::CastContext;
@@ -21,8 +21,9 @@ use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
 use sqlparser::ast::{self, Expr, Value};
 
 use super::{
+    access::DeclaredParameters,
     plan::PreparedPlan,
-    prepare::{prepare_now, with_row_parameters},
+    prepare::{prepare_now, with_declared},
 };
 use crate::{
     routines::evaluate_all,
@@ -45,18 +46,20 @@ pub(crate) fn run_prepare(
         prepare.sql.clone(),
         Vec::new(),
     );
-    let (mut parameters, mut domains, mut rows) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut parameters, mut domains) = (Vec::new(), Vec::new());
+    let mut declared = DeclaredParameters::default();
     for (index, text) in types.iter().enumerate() {
         let (ty, domain) = binder.named_type(&parse_type(text)?)?;
         let is_row = RowTypeId::of(ty).is_some();
-        rows.extend(is_row.then_some((index, ty)));
+        declared.rows.extend(is_row.then_some((index, ty)));
+        declared.domains.extend(domain.map(|it| (index, it)));
         parameters.push(Some(if is_row { SqlType::Text } else { ty.ty }));
         domains.push(domain);
     }
     let parsed =
         Parsed { sql: statement.sql.clone(), offset: 0, ast: Arc::new(statement.ast.clone()) };
     let prepared =
-        with_row_parameters(env.routines, &rows, || prepare_now(env, &parsed, parameters))?;
+        with_declared(env.routines, &declared, || prepare_now(env, &parsed, parameters))?;
     let statement = Statement::new(Some(Arc::new(prepared)), prepare.sql.clone(), true);
     env.functions.names.keep_statement(name, Statement { domains, ..statement })?;
     Ok(Execution::command("PREPARE"))

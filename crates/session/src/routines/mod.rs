@@ -71,8 +71,8 @@ pub(crate) struct Routines {
     /// The table whose rows ALTER TABLE is updating, and the depth of that statement. Triggers and
     /// policies do not apply to it.
     pub rewritten: Option<(cortex_shard_api::Oid, usize)>,
-    /// The row types that the client has declared for the statement that is being bound.
-    pub row_parameters: Mutex<std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>>,
+    /// The types that the client has declared for the statement that is being bound.
+    pub declared: Mutex<crate::plans::access::DeclaredParameters>,
     /// Counts nested statements that may have written, so that a write can skip a recheck.
     pub n_writes: u64,
     /// The rows of a COPY that wait for their triggers.

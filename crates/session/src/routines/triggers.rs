@@ -415,14 +415,13 @@ impl Level {
             MemTable::try_new(schema, vec![vec![batch]])
                 .map_err(|it| PgError::internal(it.to_string()))?,
         );
+        let domains = table.live_columns().map(|(at, _)| event.table.columns[at].domain);
+        let mut fields = values::column_fields(&columns).to_vec();
+        fields.iter_mut().zip(domains).for_each(|(field, domain)| field.domain = domain);
         Ok(self
             .tables
             .entry(key)
-            .or_insert(TransitionTable {
-                name: name.to_owned(),
-                fields: values::column_fields(&columns).to_vec(),
-                rows,
-            })
+            .or_insert(TransitionTable { name: name.to_owned(), fields, rows })
             .clone())
     }
 }

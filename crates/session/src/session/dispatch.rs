@@ -19,7 +19,7 @@ use crate::{
     plans::{
         explain::run_explain,
         plan::{Plan, PreparedPlan},
-        prepare::{prepare_in, refreshed, with_row_parameters, with_unlocked_identities},
+        prepare::{prepare_in, refreshed, with_declared, with_unlocked_identities},
         prepared::executed,
     },
     read::{
@@ -97,7 +97,7 @@ impl Session {
         self.require_gateway()?;
         let types = prepared.parameters.iter().map(|ty| Some(*ty)).collect();
         self.routines.moves_rows = true;
-        let bound = with_row_parameters(&self.routines, &prepared.rows, || {
+        let bound = with_declared(&self.routines, &plan.access.declared, || {
             prepare_in(&self.environment(), &plan.parsed, types, plan.access.variables.clone())
         });
         self.routines.moves_rows = false;

@@ -121,13 +121,9 @@ impl SqlSession for Session {
         let types = parameter_types(parameter_oids, &self.shared_catalog())?;
         let version = self.gateway.store.version();
         let catalog = self.catalog();
-        let rows = parameter_oids
-            .iter()
-            .enumerate()
-            .filter_map(|(at, oid)| Some((at, catalog.row_type_by_oid(*oid)?)))
-            .collect();
+        let declared = crate::plans::access::DeclaredParameters::of(parameter_oids, &catalog);
         let prepare_now = |session: &Session, parsed, types| {
-            crate::plans::prepare::with_row_parameters(&session.routines, &rows, || {
+            crate::plans::prepare::with_declared(&session.routines, &declared, || {
                 prepare_now(&session.environment(), parsed, types)
             })
         };

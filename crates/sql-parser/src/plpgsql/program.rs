@@ -83,6 +83,9 @@ pub struct Program {
     pub prints_strict_parameters: Option<bool>,
     /// True if the body is written in SQL.
     pub is_sql: bool,
+    /// True if a parameter takes its type from the call.
+    #[doc(hidden)]
+    pub is_polymorphic: bool,
     /// The routine, if its body has no quotes. The names in such a body are already resolved.
     pub resolved_in: Option<cortex_shard_api::Oid>,
 }

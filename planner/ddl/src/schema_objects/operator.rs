@@ -1,5 +1,6 @@
 //! The definition of a user's operator.
 
+use cortex_functions::registry;
 use cortex_query_planner::{
     PlanError,
     catalog::{
@@ -7,6 +8,7 @@ use cortex_query_planner::{
         schema_objects::{ObjectDefinition, Operator},
     },
 };
+use cortex_shard_api::SqlType;
 use cortex_sql_parser::{ddl::schema_object::OptionValue, parse_fragment};
 
 use super::options::Options;
@@ -14,6 +16,25 @@ use crate::{Ddl, routine::invalid};
 
 /// The options that only help PostgreSQL's planner.
 const HINTS: [&str; 6] = ["commutator", "negator", "restrict", "join", "hashes", "merges"];
+
+/// Fails with 0A000 for an operator that replaces a built-in one for a domain or an enum type. IN,
+/// CASE, joins and constraints would go on using the built-in operator.
+fn refuse_replacement(symbol: &str, operands: [DeclaredType; 2]) -> Result<(), PlanError> {
+    let [DeclaredType::Value(left, _), DeclaredType::Value(right, _)] = operands else {
+        return Ok(());
+    };
+    let is_own = operands.iter().any(|it| it.domain().is_some())
+        || [left, right].iter().any(|it| matches!(it.ty, SqlType::Enum(_)));
+    if is_own && registry::resolve_operator(symbol, Some(left.ty), right.ty).is_ok() {
+        return Err(PlanError::unsupported(
+            format!(
+                "the built-in operator {symbol} cannot be replaced for a domain or an enum type"
+            ),
+            "Give the operator another name. To ignore letter case, use citext.",
+        ));
+    }
+    Ok(())
+}
 
 impl Ddl<'_> {
     pub(super) fn define_operator(
@@ -40,6 +61,7 @@ impl Ddl<'_> {
             [_, None] => return Err(invalid("operator right argument type must be specified")),
         };
         let found = self.support(&function, &operands)?;
+        refuse_replacement(symbol, operands)?;
         operands.iter().chain([&found.returns]).try_for_each(|it| self.authorize_type(it))?;
         self.skip_operator_hints(options)?;
         let symbol = symbol.to_owned();

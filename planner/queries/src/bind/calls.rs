@@ -19,6 +19,7 @@ use super::{
     names::{Clause, Scope, fold_ident},
     records::{Constructor, passed_modifier},
     repeated::Repeated,
+    routines::call::Callee,
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
     within_group::{check_direct_level, is_hypothetical},
     write::change::MERGE_ACTION,
@@ -54,10 +55,13 @@ impl Binder<'_> {
                 && function.filter.is_none()
                 && list.clauses.is_empty()
                 && list.duplicate_treatment.is_none()
-                && let Some(chosen) =
-                    self.choose_routine(&function.name, &list.args, scope, clause)?
+                && let Some(callee) =
+                    self.choose_callee(&function.name, &list.args, scope, clause)?
             {
-                return self.call_routine(chosen, clause);
+                return match callee {
+                    Callee::Routine(chosen) => self.call_routine(chosen, clause),
+                    Callee::Cast(value) => Ok(value),
+                };
             }
         }
         let name = self.function_name(function)?;
@@ -100,7 +104,9 @@ impl Binder<'_> {
         };
         if registry::is_aggregate(&name) || registry::is_window_function(&name) {
             let bind = |binder: &mut Self, scope: &Scope, clause| {
-                binder.bind_aggregate(&name, function, &arguments, position, scope, clause)
+                let call =
+                    binder.bind_aggregate(&name, function, &arguments, position, scope, clause)?;
+                Ok(binder.with_aggregate_domain(&name, call))
             };
             let value = match function.over {
                 Some(_) => bind(self, scope, clause)?,
@@ -129,21 +135,8 @@ impl Binder<'_> {
                 self.json_argument(&name, bound)
             })
             .collect::<Result<Vec<_>, _>>()?;
-        if let ("pg_typeof", [arg]) = (name.as_str(), &arguments.args[..])
-            && let Some(domain) = self.domain_of(arg, scope, clause)
-        {
-            return Ok(TypedExpr::literal(Datum::Oid(domain.0), SqlType::Regtype).at(position));
-        }
-        if let ("pg_typeof", [arg]) = (name.as_str(), &args[..])
-            && self.namespace.catalog.row_type_name(arg.ty).is_some()
-        {
-            return Ok(TypedExpr::literal(
-                Datum::Oid(cortex_shard_api::value::row_type::type_oid(arg.ty)),
-                SqlType::Regtype,
-            )
-            .at(position));
-        }
-        match self.special_form(&name, args, position)? {
+        let domain = self.result_domain(&name, &Vec::from_iter(&args));
+        let call = match self.special_form(&name, args, position)? {
             // This cast distinguishes it from `now()` in a printed definition.
             Ok(now @ TypedExpr { kind: Kind::Call { .. }, .. })
                 if name == "current_timestamp" && clause == Clause::Default =>
@@ -156,7 +149,8 @@ impl Binder<'_> {
             }
             Ok(form) => Ok(form),
             Err(args) => self.call(&name, args, position, clause),
-        }
+        };
+        Ok(call?.with_domain(domain))
     }
 
     fn function_name(&self, function: &Function) -> Result<String, PlanError> {
@@ -357,14 +351,13 @@ impl Binder<'_> {
             }
             ("greatest", 1..) => self.extreme(args, "GREATEST", ">=", position)?,
             ("least", 1..) => self.extreme(args, "LEAST", "<=", position)?,
-            ("pg_collation_for", 1) if args[0].has_aggregate() || args[0].has_set() => {
-                // The argument stays in the expression: it decides how many rows the query has.
+            ("pg_collation_for", 1) => {
                 let name = collation_for(self.namespace, &args[0])?;
-                let is_null = TypedExpr::boolean(Kind::IsNull(Box::new(args.remove(0))));
-                let (ty, branches) = (name.ty, vec![(is_null, name.clone())]);
-                TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(name)) }, ty)
+                fact_about(args.remove(0), name)
             }
-            ("pg_collation_for", 1) => collation_for(self.namespace, &args[0])?,
+            ("pg_typeof", 1) if let Some(oid) = self.user_type_of(&args[0]) => {
+                fact_about(args.remove(0), TypedExpr::literal(Datum::Oid(oid), SqlType::Regtype))
+            }
             ("row_to_json", 1) if Constructor::of(&args[0]).is_some() => {
                 self.json_argument("to_json", args.remove(0))?
             }
@@ -625,6 +618,17 @@ impl Binder<'_> {
         check_orderable(&expr)?;
         Ok(SortKey { expr, ascending, nulls_first })
     }
+}
+
+/// Returns a constant that describes `arg`. An aggregate or a set stays in the expression, because
+/// it decides how many rows the query has.
+fn fact_about(arg: TypedExpr, constant: TypedExpr) -> TypedExpr {
+    if !arg.has_aggregate() && !arg.has_set() {
+        return constant;
+    }
+    let is_null = TypedExpr::boolean(Kind::IsNull(Box::new(arg)));
+    let (ty, branches) = (constant.ty, vec![(is_null, constant.clone())]);
+    TypedExpr::new(Kind::Case { branches, otherwise: Some(Box::new(constant)) }, ty)
 }
 
 /// Returns whether a sort key is ascending, and whether its NULLs come first.

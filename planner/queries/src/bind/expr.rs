@@ -17,6 +17,7 @@ use sqlparser::ast::{
 use super::{
     Binder,
     collation::{Collated, contradictory},
+    domains::{ValueDomain, has_base_type},
     names::{Clause, Scope},
     repeated::Repeated,
     syntax_marks::unfolded,
@@ -41,7 +42,10 @@ impl Binder<'_> {
         {
             bound = super::syntax_marks::mark_call(None, &[], bound);
         }
-        self.note_type(expr, bound.ty);
+        if has_base_type(expr) {
+            bound.domain = ValueDomain::Base;
+        }
+        self.note_type(expr, &bound);
         self.number_subquery(&mut bound, expr, scope, start);
         match bound.collated {
             Collated::Contradictory(left, right) => {
@@ -559,10 +563,11 @@ impl Binder<'_> {
         }
         let (mut values, ty) = self.unify(values, "CASE")?;
         let otherwise = has_else.then(|| Box::new(values.remove(0)));
+        let domain = otherwise.as_ref().map_or(ValueDomain::Base, |it| it.domain);
         let branches = tests.into_iter().zip(values).collect();
         let case = repeated.around(TypedExpr::new(Kind::Case { branches, otherwise }, ty));
         self.refuse_sets_in("CASE", &case)?;
-        Ok(case)
+        Ok(case.with_domain(domain))
     }
 
     fn bind_array(
@@ -593,7 +598,8 @@ impl Binder<'_> {
             None => element.ty.array().ok_or_else(|| no_array_type(element.ty).at(position))?,
         };
         let to = TypeMod { ty, typmod: element.typmod };
-        Ok(TypedExpr::new(Kind::Array(elements), to).at(position))
+        let domain = elements[0].array_domain();
+        Ok(TypedExpr::new(Kind::Array(elements), to).at(position).with_domain(domain))
     }
 
     /// In `ARRAY[[1, 2], [3, 4]]`, checks that bare brackets are not mixed with other elements.
@@ -649,7 +655,13 @@ impl Binder<'_> {
                     subscripts.push(self.bind_subscript(next, scope, clause)?);
                     chain.next();
                 }
-                value = self.subscripted(value, subscripts, position, clause)?;
+                let element = self.element_domain(value.domain);
+                let domain =
+                    match subscripts.iter().all(|it| matches!(it, ArraySubscript::Index(_))) {
+                        true => element,
+                        false => element.array(false),
+                    };
+                value = self.subscripted(value, subscripts, position, clause)?.with_domain(domain);
                 continue;
             }
             match (value.ty.ty, subscript) {

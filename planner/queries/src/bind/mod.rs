@@ -46,8 +46,9 @@ pub(crate) mod equal_subqueries;
 /// Aggregates that belong to an outer query.
 pub(crate) mod outer_aggregates;
 
-/// The domains of output columns.
-mod output_domains;
+/// The domains of expressions.
+#[doc(hidden)]
+pub mod domains;
 
 /// Ordered-set and hypothetical-set aggregates.
 mod within_group;
@@ -178,9 +179,6 @@ pub struct Binder<'a> {
     system_columns: Option<system_columns::Named>,
     /// Filled while the text of a view is resolved.
     resolution: Option<Box<resolution::Resolution>>,
-    /// Filled for CREATE TABLE AS: the domains of select items, by the address of their select
-    /// list and their output position.
-    pub(crate) item_domains: Option<HashMap<(usize, usize), cortex_shard_api::Oid>>,
     /// True if the expression is stored and printed, so it keeps COLLATE and casts of constants.
     pub marks_syntax: bool,
     /// True if the plan will not run, so it may name materialized views without data.
@@ -256,7 +254,6 @@ impl<'a> Binder<'a> {
             mentioned: None,
             system_columns: None,
             resolution: None,
-            item_domains: None,
             marks_syntax: false,
             describes_only: false,
             is_stored_query: false,

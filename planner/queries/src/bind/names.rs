@@ -14,6 +14,7 @@ use sqlparser::ast::Ident;
 use super::{
     Binder,
     collation::Collated,
+    domains::ValueDomain,
     search::{TableRows, conjuncts},
     system_columns::NAMES as SYSTEM_COLUMNS,
     typed::{ColumnRef, Kind, OuterColumn, TypedExpr},
@@ -223,6 +224,7 @@ pub fn table_relation(
 ) -> ScopeRelation {
     let descriptor = &table.descriptor;
     let name = alias.unwrap_or(&descriptor.name).to_owned();
+    let is_view = descriptor.storage.0 == 0 && descriptor.oid != Oid::INVALID;
     let columns = descriptor
         .live_columns()
         .map(|(position, column)| {
@@ -239,9 +241,16 @@ pub fn table_relation(
                 system: None,
             };
             let kind = Kind::Column { column: Arc::new(reference), level: 0 };
-            let declared = table.columns.get(position).and_then(|extra| extra.collation);
+            let extra = table.columns.get(position);
+            let declared = extra.and_then(|it| it.collation);
+            let domain = match extra.and_then(|it| it.domain) {
+                // The stand-in for a view has only base types.
+                None if is_view => ValueDomain::Unknown,
+                domain => domain.into(),
+            };
             let expr = TypedExpr::new(kind, column.ty)
-                .with_collation(Collated::of_column(column.ty.ty, declared));
+                .with_collation(Collated::of_column(column.ty.ty, declared))
+                .with_domain(domain);
             ScopeColumn { name: column.name.clone(), expr }
         })
         .collect();

@@ -35,10 +35,11 @@ impl Binder<'_> {
         let left_bound = self.bind_operand(left, right, scope, clause)?;
         let right_bound = self.bind_operand(right, left, scope, clause)?;
         let given = [left_bound.ty.ty, right_bound.ty.ty];
-        if let Some(function) = self.choose_operator(op, given)? {
-            self.note_operator(left, &function, given);
+        if let Some(function) = self.choose_operator(op, [&left_bound, &right_bound])? {
+            self.note_operator(left, &function, [&left_bound, &right_bound]);
             return self.call_support(&function, [left_bound, right_bound], clause);
         }
+        let domain = self.result_domain(&name, &[&left_bound, &right_bound]);
         let result = match name.as_str() {
             // Between points, it is the distance of earthdistance.
             super::bm25::OPERATOR if !given.contains(&SqlType::Point) => {
@@ -47,7 +48,7 @@ impl Binder<'_> {
             _ => self.binary(&name, left_bound, right_bound, None),
         };
         // The operator's position is computed only on error.
-        result.map_err(|error| error.at(self.operator_position(left)))
+        Ok(result.map_err(|error| error.at(self.operator_position(left)))?.with_domain(domain))
     }
 
     /// Binds an operand. A subquery compared with a row is a row: `(a, b) = (SELECT ...)`.

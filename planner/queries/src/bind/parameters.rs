@@ -44,7 +44,8 @@ impl Binder<'_> {
             );
         }
         let ty = self.parameters[index].unwrap_or(SqlType::Unknown);
-        Ok(TypedExpr::new(Kind::Parameter(index), ty).at(position))
+        let domain = self.routines.parameter_domains.get(&index).copied();
+        Ok(TypedExpr::new(Kind::Parameter(index), ty).at(position).with_domain(domain))
     }
 
     /// The type of a parameter that has none yet becomes `ty`; returns the type it has now.

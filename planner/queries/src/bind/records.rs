@@ -279,17 +279,23 @@ impl Binder<'_> {
         index: usize,
         ty: TypeMod,
     ) -> Result<TypedExpr, PlanError> {
+        let named = self.field_domain(value.ty, index);
         if let Some(field) = Constructor::of(&value).and_then(|it| it.fields.into_iter().nth(index))
         {
-            return self.default_to_text(field);
+            let domain = named.unwrap_or(field.domain);
+            return Ok(self.default_to_text(field)?.with_domain(domain));
         }
         let position = value.position;
         let declared = self.namespace.catalog.field_collation(value.ty, index);
         let declared = declared.or_else(|| self.variable_field_collation(&value, index));
+        let of_variable = || self.type_of_variable(&value)?.fields.as_ref()?.get(index)?.domain;
+        let domain = named
+            .or_else(|| of_variable().map(super::domains::ValueDomain::Of))
+            .unwrap_or_default();
         let index = TypedExpr::literal(Datum::Int4(index as i32), SqlType::Int4);
         let args = vec![value, index, TypedExpr::literal(Datum::Null, ty.ty)];
         let call = self.call("cortex_field", args, position, Clause::Select)?;
-        Ok(TypedExpr { ty, ..call }
+        Ok(TypedExpr { ty, domain, ..call }
             .with_collation(super::collation::Collated::of_column(ty.ty, declared)))
     }
 

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use cortex_functions::registry::ArgType;
+use cortex_functions::registry::{ArgType, Form};
 use cortex_shard_api::{
     Oid, SqlType, TypeMod,
     value::{ValueSettings, row_type::RowTypeId},
@@ -31,6 +31,7 @@ use super::{
     definition::Definition,
     names::{ScopeColumn, ScopeRelation, fold_ident},
     records::{field_named, numbered_fields},
+    routines::signature::arg_type,
     typed::Kind,
 };
 use crate::{
@@ -106,10 +107,26 @@ pub struct FunctionRow {
 #[derive(Debug)]
 pub struct CalledRoutine {
     pub oid: Oid,
-    /// The types of the written arguments.
-    pub given: Vec<SqlType>,
     /// The types that the arguments are converted to.
     pub wanted: Vec<SqlType>,
+    /// For each argument, the type of its parameter, unless the argument has exactly that type.
+    pub casts: Vec<Option<(SqlType, Option<Oid>)>>,
+}
+
+impl CalledRoutine {
+    fn new<'e>(oid: Oid, args: impl IntoIterator<Item = &'e TypedExpr>, form: &Form) -> Self {
+        let declared = form.types.iter().zip(&form.domains);
+        let (wanted, casts) = (args.into_iter().zip(declared))
+            .map(|(arg, declared)| match declared {
+                (&ArgType::Type(ty), &domain) => {
+                    let is_exact = ty == arg.ty.ty && arg.domain == domain.into();
+                    (ty, (!is_exact).then_some((ty, domain)))
+                }
+                _ => (arg.ty.ty, None),
+            })
+            .unzip();
+        CalledRoutine { oid, wanted, casts }
+    }
 }
 
 /// The relation that a name means.
@@ -155,6 +172,8 @@ pub struct Resolution {
     pub output_types: Vec<SqlType>,
     /// The user-defined routine of each call, by the position of its name.
     pub routines: HashMap<Span, CalledRoutine>,
+    /// The positions of the type names that cast in the syntax of a call.
+    pub cast_calls: HashSet<Span>,
     /// The function of each user's operator and the types of its operands, by the address of the
     /// left one.
     pub(crate) operators: HashMap<usize, (Support, CalledRoutine)>,
@@ -176,6 +195,8 @@ pub struct Resolution {
     constants: HashMap<(usize, String), Option<TypeMod>>,
     /// By the address of the `Expr`.
     types: HashMap<usize, TypeMod>,
+    /// The addresses of the expressions that have a domain.
+    with_domain: HashSet<usize>,
     /// Number of characters before each line of the text.
     line_starts: Vec<usize>,
 }
@@ -337,6 +358,10 @@ impl Resolution {
         self.types.get(&address(expr)).copied()
     }
 
+    pub fn has_domain(&self, expr: &Expr) -> bool {
+        self.with_domain.contains(&address(expr))
+    }
+
     /// Returns the type that a string constant was read as.
     pub fn constant_type(&self, value: &ValueWithSpan) -> Option<TypeMod> {
         let start = value.span.start;
@@ -472,9 +497,10 @@ impl Binder<'_> {
         known.take_if(|known| known.ty != ty.ty);
     }
 
-    pub(super) fn note_type(&mut self, expr: &Expr, ty: TypeMod) {
+    pub(super) fn note_type(&mut self, expr: &Expr, bound: &TypedExpr) {
         if let Some(resolution) = self.recording() {
-            resolution.types.insert(address(expr), ty);
+            resolution.types.insert(address(expr), bound.ty);
+            resolution.with_domain.extend(bound.domain.oid().map(|_| address(expr)));
         }
     }
 
@@ -590,38 +616,32 @@ fn first_column(expr: &TypedExpr) -> Option<ColumnId> {
 }
 
 impl Binder<'_> {
-    pub(super) fn note_operator(&mut self, left: &Expr, function: &Support, given: [SqlType; 2]) {
+    pub(super) fn note_operator(&mut self, left: &Expr, function: &Support, args: [&TypedExpr; 2]) {
         let routine = self.namespace.catalog.routines.get(&function.oid);
-        let declared = routine
-            .into_iter()
-            .flat_map(|it| it.inputs())
-            .map(|it| super::routines::signature::arg_type(it.ty));
-        let wanted = declared
-            .zip(given)
-            .map(|(declared, given)| if let ArgType::Type(ty) = declared { ty } else { given });
-        let called =
-            CalledRoutine { oid: function.oid, given: given.to_vec(), wanted: wanted.collect() };
+        let inputs = routine.into_iter().flat_map(|it| it.inputs());
+        let form = inputs.map(|it| (arg_type(it.ty), it.ty.domain())).collect();
+        let called = CalledRoutine::new(function.oid, args, &form);
         if let Some(resolution) = self.recording() {
             resolution.operators.insert(address(left), (function.clone(), called));
         }
     }
 
-    pub(super) fn note_routine(
+    pub(super) fn note_routine<'e>(
         &mut self,
         name: &ObjectName,
         oid: Oid,
-        given: &[SqlType],
-        declared: &[ArgType],
+        args: impl IntoIterator<Item = &'e TypedExpr>,
+        form: &Form,
     ) {
         if let Some(resolution) = self.recording() {
-            let wanted = given.iter().zip(declared).map(|(given, declared)| match declared {
-                ArgType::Type(ty) => *ty,
-                _ => *given,
-            });
-            resolution.routines.insert(
-                name.span(),
-                CalledRoutine { oid, given: given.to_vec(), wanted: wanted.collect() },
-            );
+            resolution.routines.insert(name.span(), CalledRoutine::new(oid, args, form));
+        }
+    }
+
+    /// Records a call whose name is that of a type.
+    pub(super) fn note_cast_call(&mut self, name: &ObjectName) {
+        if let Some(resolution) = self.recording() {
+            resolution.cast_calls.insert(name.span());
         }
     }
 }

@@ -72,6 +72,7 @@ mod fields;
 mod writes;
 
 pub(crate) use self::{
+    calls::SYNTAX,
     constants::reads_clock,
     from_names::{constraint_of, no_condition},
 };
@@ -157,7 +158,18 @@ impl<'a> Change<'a> {
 
     /// Rewrites a check of a domain whose values have type `base`.
     pub fn domain_check(&self, sql: &str, base: TypeMod) -> Result<String, PlanError> {
-        let scope = value_alone(&stand_in(0, base));
+        self.domain_check_over(sql, base, None)
+    }
+
+    /// Like `domain_check`, for a domain that may be defined over another.
+    #[doc(hidden)]
+    pub fn domain_check_over(
+        &self,
+        sql: &str,
+        base: TypeMod,
+        over: Option<Oid>,
+    ) -> Result<String, PlanError> {
+        let scope = value_alone(&stand_in(0, base), over);
         Ok(self
             .expression(sql, |binder, expr| binder.bind_predicate(expr, &scope, Clause::Check))?
             .sql)
@@ -217,6 +229,8 @@ struct Speller<'a> {
     result_star: Option<Span>,
     /// The number of users' operators that have become calls.
     n_operators: usize,
+    /// The number of calls of type names that have become casts.
+    n_cast_calls: usize,
 }
 
 impl<'a> Speller<'a> {
@@ -247,6 +261,7 @@ impl<'a> Speller<'a> {
             calls: Vec::new(),
             result_star: None,
             n_operators: 0,
+            n_cast_calls: 0,
         }
     }
 
@@ -259,6 +274,12 @@ impl<'a> Speller<'a> {
             unresolved.get_or_insert(PlanError::unsupported(
                 "a user-defined operator cannot be stored at this place",
                 "Call its function instead.",
+            ));
+        }
+        if self.n_cast_calls < self.resolution.cast_calls.len() {
+            unresolved.get_or_insert(PlanError::unsupported(
+                "a cast in the syntax of a call cannot be stored in FROM",
+                "Write CAST(value AS type).",
             ));
         }
         let relations: BTreeSet<Oid> =
@@ -647,6 +668,9 @@ impl VisitorMut for Speller<'_> {
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
         self.expand_constructor(expr);
+        if let Some(cast) = self.cast_of_call(expr) {
+            *expr = cast;
+        }
         if let Expr::Function(function) = expr
             && let FunctionArguments::List(list) = &mut function.args
         {

@@ -16,7 +16,10 @@ use datafusion::{
     logical_expr::{Expr, LogicalPlan},
 };
 
-use super::collation::{Collated, collated};
+use super::{
+    collation::{Collated, collated},
+    domains::ValueDomain,
+};
 use crate::{PlanError, catalog::Table};
 
 /// An expression with its type and its 1-based character position in the statement.
@@ -27,6 +30,8 @@ pub struct TypedExpr {
     pub position: Option<usize>,
     /// The collation at construction time. `collation()` returns the current one.
     pub(crate) collated: Collated,
+    /// The domain whose base type is `ty`.
+    pub(crate) domain: ValueDomain,
     /// Set on the columns of a scope whose use needs a privilege.
     pub(crate) origin: Option<super::security::Origin>,
     /// See `equal_subqueries`.
@@ -236,7 +241,15 @@ impl TypedExpr {
     pub fn new(kind: Kind, ty: impl Into<TypeMod>) -> TypedExpr {
         let ty = ty.into();
         let collated = collated(&kind, ty.ty);
-        TypedExpr { kind, ty, position: None, collated, origin: None, subquery_number: None }
+        TypedExpr {
+            kind,
+            ty,
+            position: None,
+            collated,
+            domain: ValueDomain::Unknown,
+            origin: None,
+            subquery_number: None,
+        }
     }
 
     pub fn literal(value: Datum, ty: SqlType) -> TypedExpr {

@@ -627,14 +627,14 @@ impl Binder<'_> {
                 first.map_or(-1, |it| it.ty.typmod)
             }
         };
-        let to = TypeMod { ty: common, typmod };
+        let (to, domain) = (TypeMod { ty: common, typmod }, super::domains::common_domain(&exprs));
         let exprs = exprs
             .into_iter()
             .map(|expr| {
                 let position = expr.position;
                 let from = expr.ty.ty;
                 match self.try_coerce(expr, to, CastContext::Implicit)? {
-                    Ok(expr) => Ok(expr),
+                    Ok(expr) => Ok(expr.with_domain(domain)),
                     Err(_) => Err(PlanError::new(
                         PlanErrorKind::CannotCoerce,
                         format!(

@@ -3,18 +3,16 @@
 use cortex_functions::scalar::repeated::EACH_ELEMENT;
 use cortex_shard_api::{
     Datum, Oid, SqlType, TypeMod,
-    value::{ArrayValue, enumerated::EnumValues},
+    value::{ArrayValue, enumerated::EnumValues, row_type::type_oid},
 };
 use cortex_sql_parser::array_types::element_type;
-use sqlparser::ast::{
-    AccessExpr, DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Subscript,
-};
+use sqlparser::ast::{DataType, Expr};
 
 use super::{
     Binder, Clause, Scope, TypedExpr,
     collation::Collated,
     definition::Definition,
-    names::{ScopeColumn, ScopeRelation, fold_ident},
+    names::{ScopeColumn, ScopeRelation},
     repeated::Repeated,
     typed::Kind,
     types::data_type,
@@ -54,7 +52,7 @@ impl Binder<'_> {
         domain: Option<Oid>,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let Some(domain) = domain else { return Ok(value) };
+        let Some(domain) = domain else { return Ok(value.with_domain(None)) };
         let namespace = self.namespace;
         let levels = namespace.catalog.domain_levels(domain);
         let mut repeated = Repeated::default();
@@ -68,14 +66,14 @@ impl Binder<'_> {
         // equal the expression of the query.
         let is_stored = matches!(clause, Clause::Check | Clause::Default | Clause::Generated);
         if conditions.is_empty() && !is_stored {
-            return Ok(repeated.around(value));
+            return Ok(repeated.around(value).with_domain(Some(domain)));
         }
         let marker = marker_arguments(domain).map(|(value, ty)| TypedExpr::literal(value, ty));
         conditions.insert(0, self.call("domain_check", marker.into(), None, Clause::Select)?);
         let (kind, position) = (value.ty, value.position);
         let branches = vec![(TypedExpr::and(conditions), value)];
         let checked = TypedExpr::new(Kind::Case { branches, otherwise: None }, kind);
-        Ok(repeated.around(checked.at(position)))
+        Ok(repeated.around(checked.at(position)).with_domain(Some(domain)))
     }
 
     /// Returns calls that are true, or fail because the value violates a constraint of the level.
@@ -94,7 +92,7 @@ impl Binder<'_> {
         let schema =
             self.namespace.catalog.types.get(&level.oid).map_or(Oid::INVALID, |it| it.schema);
         for check in &level.domain.checks {
-            let (expr, scope) = (parsed(&check.sql)?, value_alone(value));
+            let (expr, scope) = (parsed(&check.sql)?, value_alone(value, level.domain.over));
             let holds = self
                 .in_definition(Definition::of_domain_check(schema, &check.expr), |it| {
                     it.apart(|it| it.bind_predicate(&expr, &scope, Clause::Check))
@@ -105,62 +103,14 @@ impl Binder<'_> {
         Ok(conditions)
     }
 
-    /// Returns the domain, or array of a domain, that an expression is declared with. A bound
-    /// expression has only the base type, so this looks at columns of tables and at casts.
-    pub(super) fn domain_of(&mut self, expr: &Expr, scope: &Scope, clause: Clause) -> Option<Oid> {
-        match expr {
-            Expr::Nested(inner) => self.domain_of(inner, scope, clause),
-            Expr::Cast { data_type, .. } => self.named_type(data_type).ok()?.1,
-            Expr::TypedString(literal) => self.named_type(&literal.data_type).ok()?.1,
-            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
-                let Kind::Column { column, .. } = self.bind_expr(expr, scope, clause).ok()?.kind
-                else {
-                    return None;
-                };
-                let table = column.table.as_ref()?;
-                table.columns.get(table.descriptor.column(&column.name)?)?.domain
-            }
-            Expr::CompoundFieldAccess { root, access_chain } => {
-                let is_index = |access: &AccessExpr| {
-                    matches!(access, AccessExpr::Subscript(Subscript::Index { .. }))
-                };
-                let array = self.domain_of(root, scope, clause)?;
-                let levels = self.namespace.catalog.domain_levels(array);
-                let element = levels.iter().rfind(|level| level.of_elements)?;
-                access_chain.iter().all(is_index).then_some(element.oid)
-            }
-            Expr::Array(array) => {
-                self.common_domain(&array.elem, scope, clause).map(|element| Oid(element.0 | 1))
-            }
-            Expr::Function(call)
-                if let FunctionArguments::List(list) = &call.args
-                    && let Some(name) = call.name.0.last().and_then(|part| part.as_ident())
-                    && matches!(fold_ident(name).as_str(), "coalesce" | "greatest" | "least") =>
-            {
-                let args = list.args.iter().filter_map(|arg| match arg {
-                    FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) => Some(arg),
-                    _ => None,
-                });
-                self.common_domain(args, scope, clause)
-            }
-            _ => None,
-        }
+    /// Returns the OID of a value's domain, named row type or enum type.
+    pub(super) fn user_type_of(&self, value: &TypedExpr) -> Option<u32> {
+        let is_named = matches!(value.ty.ty, SqlType::Enum(_))
+            || self.namespace.catalog.row_type_name(value.ty).is_some();
+        value.domain.oid().map(|it| it.0).or_else(|| is_named.then(|| type_oid(value.ty)))
     }
 
-    /// Returns the domain that all expressions have.
-    fn common_domain<'e>(
-        &mut self,
-        exprs: impl IntoIterator<Item = &'e Expr>,
-        scope: &Scope,
-        clause: Clause,
-    ) -> Option<Oid> {
-        let mut domains = exprs.into_iter().map(|expr| self.domain_of(expr, scope, clause));
-        let first = domains.next()??;
-        domains.all(|domain| domain == Some(first)).then_some(first)
-    }
-
-    /// Binds `enum_first`, `enum_last`, `enum_range` and `pg_typeof` of an enum from the type's
-    /// definition.
+    /// Binds `enum_first`, `enum_last` and `enum_range` from the type's definition.
     pub(super) fn ask_enum(
         &mut self,
         name: &str,
@@ -188,7 +138,6 @@ impl Binder<'_> {
             Ok(TypedExpr::literal(value, ty))
         };
         Ok(Some(match (name, args) {
-            ("pg_typeof", [_]) => TypedExpr::literal(Datum::Oid(ty.oid()), SqlType::Regtype),
             ("enum_first", [_]) => value(values()?.values.first())?,
             ("enum_last", [_]) => value(values()?.values.last())?,
             ("enum_range", [_]) => range(ty, values()?, None, None)?,
@@ -240,9 +189,9 @@ pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {
     })
 }
 
-/// Returns the scope that resolves VALUE.
-pub(super) fn value_alone(value: &TypedExpr) -> Scope {
-    let column = ScopeColumn { name: "value".to_owned(), expr: value.clone() };
+/// Returns the scope that resolves VALUE, which has the type that the domain is defined over.
+pub(super) fn value_alone(value: &TypedExpr, over: Option<Oid>) -> Scope {
+    let column = ScopeColumn { name: "value".to_owned(), expr: value.clone().with_domain(over) };
     let relation = ScopeRelation {
         name: "domain".to_owned(),
         schema: None,

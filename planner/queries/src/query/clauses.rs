@@ -69,9 +69,16 @@ impl Counts {
     }
 }
 
+type WithDomains = (BoundQuery, Vec<Option<cortex_shard_api::Oid>>);
+
 impl Binder<'_> {
     /// Binds a SELECT, VALUES or set operation.
     pub fn bind_query(&mut self, query: &Query) -> Result<BoundQuery, PlanError> {
+        Ok(self.bind_whole(query, None)?.0)
+    }
+
+    /// Binds a query. Also returns the domain, or array of a domain, of each output column.
+    pub fn bind_query_with_domains(&mut self, query: &Query) -> Result<WithDomains, PlanError> {
         self.bind_whole(query, None)
     }
 
@@ -83,20 +90,21 @@ impl Binder<'_> {
         query: &Query,
         targets: &[Target<'_>],
     ) -> Result<BoundQuery, PlanError> {
-        self.bind_whole(query, Some(targets))
+        Ok(self.bind_whole(query, Some(targets))?.0)
     }
 
     fn bind_whole(
         &mut self,
         query: &Query,
         targets: Option<&[Target<'_>]>,
-    ) -> Result<BoundQuery, PlanError> {
+    ) -> Result<WithDomains, PlanError> {
         // WITH in front of a write is another part of the statement.
         self.mentioned = if self.ctes.is_empty() { mentioned_names(query) } else { None };
         let bound = self.bind_query_form(query, targets);
         self.mentioned = None;
         let (relational, locking) = bound?;
-        self.bound_query(relational, locking)
+        let domains = relational.columns.iter().map(|it| it.domain.oid()).collect();
+        Ok((self.bound_query(relational, locking)?, domains))
     }
 
     /// A query inside another one.

@@ -107,6 +107,7 @@ impl Binder<'_> {
                 column: Column::from_name(name),
                 source: source_of(&item.expr),
                 collated: item.expr.collation().as_column(),
+                domain: item.expr.domain,
             });
         }
         let (mut keys, mut on) = (Vec::new(), Vec::new());

@@ -256,6 +256,7 @@ pub struct PlanColumn {
     pub column: Column,
     pub source: (u32, i16),
     pub collated: Collated,
+    pub domain: crate::bind::domains::ValueDomain,
 }
 
 /// A plan whose columns are known by name and type.

@@ -179,6 +179,8 @@ impl Binder<'_> {
             column,
             source: output.source,
             collated: collated.get(index).copied().unwrap_or_else(|| self.collation_of(output)),
+            domain: (self.namespace.catalog.source_column(output.source))
+                .map_or_else(Default::default, |it| it.domain.into()),
         });
         let columns = columns.collect();
         Ok(Relational::new(plan, columns))

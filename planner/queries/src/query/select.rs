@@ -374,9 +374,6 @@ impl Binder<'_> {
     ) -> Result<Vec<Item>, PlanError> {
         let mut items = Vec::new();
         for item in projection {
-            if let SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } = item {
-                self.note_item_domain(projection, items.len(), expr, scope);
-            }
             match item {
                 SelectItem::UnnamedExpr(expr) => {
                     let name = column_name(expr);

@@ -388,7 +388,8 @@ pub(super) fn stage_of(relational: Relational, unlockable: Option<&'static str>)
             Item::new(
                 column.name,
                 TypedExpr::new(Kind::Plan(Expr::Column(column.column)), column.ty)
-                    .with_collation(column.collated),
+                    .with_collation(column.collated)
+                    .with_domain(column.domain),
             )
         })
         .collect();

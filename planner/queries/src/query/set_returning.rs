@@ -171,7 +171,11 @@ pub(super) fn expand(
                 }
                 fields.push(value);
                 let column = plan_column(name, *ty, column);
-                columns.push(PlanColumn { collated: collated.as_column(), ..column });
+                columns.push(PlanColumn {
+                    collated: collated.as_column(),
+                    domain: call.domain,
+                    ..column
+                });
             }
             many => {
                 needs_projection = true;
@@ -327,7 +331,14 @@ pub(super) fn with_terms_below_sets(filter: &Filter) -> Result<LogicalPlan, Data
 
 pub(super) fn plan_column(name: &str, ty: TypeMod, column: Column) -> PlanColumn {
     let collated = Collated::of_type(ty.ty);
-    PlanColumn { name: name.to_owned(), ty, column, source: (0, 0), collated }
+    PlanColumn {
+        name: name.to_owned(),
+        ty,
+        column,
+        source: (0, 0),
+        collated,
+        domain: Default::default(),
+    }
 }
 
 /// The List of a call (or the value of one that returns no set), and the columns that come of it.

@@ -92,7 +92,7 @@ impl Binder<'_> {
             return self.compile_value(query, Take::AtMostOne, scope);
         }
         let nested = self.bind_nested(query, scope, clause)?;
-        let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
+        let PlanColumn { column, ty, collated, domain, .. } = self.one_column(&nested, query)?;
         let Relational { plan, shape, .. } = nested.relational;
         let (kind, outer) = (SubqueryKind::Scalar, nested.outer);
         let subquery = SubqueryExpr { kind, plan: Arc::new(plan), outer, shape };
@@ -103,7 +103,7 @@ impl Binder<'_> {
             let rows = LogicalPlan::clone(&joined.plan);
             joined.plan = Arc::new(one_row(self, rows, &column, !joined.outer.is_empty())?);
         }
-        Ok(value)
+        Ok(value.with_domain(domain))
     }
 
     /// The columns of the only row of a subquery.
@@ -156,7 +156,7 @@ impl Binder<'_> {
             return self.compile_array(query, scope);
         }
         let nested = self.bind_nested(query, scope, clause)?;
-        let PlanColumn { column, ty, collated, .. } = self.one_column(&nested, query)?;
+        let PlanColumn { column, ty, collated, domain, .. } = self.one_column(&nested, query)?;
         let (plan, order_by) = ordered_rows(self, nested.relational.plan)?;
         let collected = Expr::Column(Column::from_name("elements"));
         // An array of arrays has the same type, with one more dimension.
@@ -196,9 +196,10 @@ impl Binder<'_> {
             outer: nested.outer,
             shape: nested.relational.shape,
         };
+        let domain = domain.array(array == ty.ty);
         let ty = TypeMod { ty: array, typmod: ty.typmod };
         let value = TypedExpr::new(Kind::Subquery(Box::new(subquery)), ty);
-        self.on_demand(value.with_collation(collated), clause)
+        Ok(self.on_demand(value.with_collation(collated), clause)?.with_domain(domain))
     }
 
     pub(crate) fn bind_exists(

@@ -20,7 +20,8 @@ use super::{
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
-        Binder, Clause, OutputColumn, Scope, collation::Collated, typed::TypedExpr, types::Target,
+        Binder, Clause, OutputColumn, Scope, collation::Collated, domains::common_domain,
+        typed::TypedExpr, types::Target,
     },
 };
 
@@ -31,9 +32,7 @@ impl Binder<'_> {
         for (index, row) in values.rows.iter().enumerate() {
             let mut cells = Vec::with_capacity(row.content.len());
             for item in &row.content {
-                let position = cells.len();
                 cells.extend(self.bind_list_item(item, &scope, Clause::Values)?);
-                self.note_item_domain(&row.content, position, item, &scope);
             }
             if index == 0 {
                 columns.resize(cells.len(), Vec::new());
@@ -102,7 +101,14 @@ impl Binder<'_> {
             .map(|(((name, ty), column), values)| {
                 let all = values.iter().map(TypedExpr::collation);
                 let collated = all.fold(Collated::Not, Collated::and).as_column();
-                PlanColumn { name, ty: *ty, column, source: (0, 0), collated }
+                PlanColumn {
+                    name,
+                    ty: *ty,
+                    column,
+                    source: (0, 0),
+                    collated,
+                    domain: common_domain(values),
+                }
             })
             .collect();
         Ok(stage_of(Relational::new(plan, columns), Some("VALUES")))

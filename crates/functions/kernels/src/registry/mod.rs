@@ -43,7 +43,7 @@ pub use catalog_types::{catalog_type_name, type_name_by_oid, type_oid_by_name};
 pub use records::{RECORD_CONSTRUCTOR, record_constructor, record_fields};
 pub use total::is_total;
 
-pub use resolve::{choose_overload_in_path, instantiate};
+pub use resolve::{Form, accepts_call, choose_overload_in_path, instantiate};
 
 pub use crate::deprecated::choose_overload;
 #[doc(hidden)]
@@ -251,19 +251,21 @@ fn function_style_cast(name: &str, args: &[SqlType]) -> Option<ResolvedCall> {
     let [from] = args else { return None };
     let to = type_by_name(name).filter(|to| to.element().is_none())?;
     let from = if *from == SqlType::Unknown { to } else { *from };
-    let allowed = from == to
-        || from != SqlType::Record
-            && matches!(
-                pathway(from, to, CastContext::Explicit),
-                Some(Pathway::Relabel | Pathway::Text)
-            );
-    allowed.then(|| ResolvedCall {
+    casts_without_function(from, to).then(|| ResolvedCall {
         signature: format!("{CAST_PREFIX}{}({})", to.catalog_name(), from.catalog_name()),
         arg_types: vec![from],
         returns: to,
         volatility: Volatility::Stable,
         returns_set: false,
     })
+}
+
+/// True for the casts that a call by the name of a type can mean.
+#[doc(hidden)]
+pub fn casts_without_function(from: SqlType, to: SqlType) -> bool {
+    let pathway = || pathway(from, to, CastContext::Explicit);
+    [to, SqlType::Unknown].contains(&from)
+        || from != SqlType::Record && matches!(pathway(), Some(Pathway::Relabel | Pathway::Text))
 }
 
 /// Begins the signature of a cast written as a function.

@@ -16,6 +16,44 @@ struct Candidate<'a, T> {
     item: &'a T,
     args: Vec<ArgType>,
     variadic: bool,
+    /// The domain of each parameter; empty if none has one.
+    domains: &'a [Option<Oid>],
+}
+
+impl<T> Candidate<'_, T> {
+    /// Returns a parameter's type, unless it is a domain: that neither matches a base type exactly,
+    /// nor is a preferred type.
+    fn plain_type(&self, at: usize) -> Option<ArgType> {
+        self.domains.get(at).is_none_or(Option::is_none).then_some(self.args[at])
+    }
+}
+
+/// The parameter types of a user's routine or operator, with one entry for each argument of a call.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[doc(hidden)]
+pub struct Form {
+    /// The base types.
+    pub types: Vec<ArgType>,
+    pub domains: Vec<Option<Oid>>,
+}
+
+impl Form {
+    pub fn has_domains(&self) -> bool {
+        self.domains.iter().any(Option::is_some)
+    }
+}
+
+impl From<Vec<ArgType>> for Form {
+    fn from(types: Vec<ArgType>) -> Form {
+        Form { domains: vec![None; types.len()], types }
+    }
+}
+
+impl FromIterator<(ArgType, Option<Oid>)> for Form {
+    fn from_iter<I: IntoIterator<Item = (ArgType, Option<Oid>)>>(parameters: I) -> Form {
+        let (types, domains) = parameters.into_iter().unzip();
+        Form { types, domains }
+    }
 }
 
 /// What was chosen: the item, the types its arguments must have, and the types its pseudo-types stand for.
@@ -81,6 +119,7 @@ fn expand(procedure: &'static Procedure, args: &[SqlType]) -> Vec<Candidate<'sta
             item: procedure,
             args: procedure.args[..n].to_vec(),
             variadic: false,
+            domains: &[],
         });
     }
     if procedure.variadic != 0 && n >= declared {
@@ -88,7 +127,7 @@ fn expand(procedure: &'static Procedure, args: &[SqlType]) -> Vec<Candidate<'sta
         let mut args = procedure.args[..fixed].to_vec();
         let element = procedure.args[fixed].variadic_element();
         args.resize(n, element);
-        forms.push(Candidate { item: procedure, args, variadic: true });
+        forms.push(Candidate { item: procedure, args, variadic: true, domains: &[] });
     }
     forms
 }
@@ -119,6 +158,7 @@ pub(super) fn operator(
             item: operator,
             args: operator.left.into_iter().chain([operator.right]).collect(),
             variadic: false,
+            domains: &[],
         })
         .collect::<Vec<_>>();
     let given = left.into_iter().chain([right]).collect::<Vec<_>>();
@@ -196,11 +236,7 @@ fn spelled(name: &str, left: Option<SqlType>, right: SqlType) -> String {
 fn exact<T>(candidates: &[Candidate<'_, T>], args: &[SqlType]) -> Option<usize> {
     candidates.iter().position(|candidate| {
         candidate.args.len() == args.len()
-            && candidate
-                .args
-                .iter()
-                .zip(args)
-                .all(|(declared, given)| *declared == ArgType::Type(*given))
+            && (0..args.len()).all(|at| candidate.plain_type(at) == Some(ArgType::Type(args[at])))
     })
 }
 
@@ -253,12 +289,10 @@ fn select<T>(
         let scores = alive
             .iter()
             .map(|position| {
-                candidates[*position]
-                    .args
-                    .iter()
-                    .zip(given)
-                    .filter(|(_, given)| **given != SqlType::Unknown)
-                    .filter(|(declared, given)| score(**declared, **given))
+                let declared = |at| candidates[*position].plain_type(at);
+                (0..given.len())
+                    .filter(|at| given[*at] != SqlType::Unknown)
+                    .filter(|at| declared(*at).is_some_and(|it| score(it, given[*at])))
                     .count()
             })
             .collect::<Vec<_>>();
@@ -292,8 +326,10 @@ fn select<T>(
             .copied()
             .filter(|position| {
                 unknowns.iter().zip(&slots).all(|(slot, (wanted, has_preferred))| {
-                    let declared = candidates[*position].args[*slot];
-                    declared.category() == *wanted && (!has_preferred || declared.is_preferred())
+                    let candidate = &candidates[*position];
+                    candidate.args[*slot].category() == *wanted
+                        && (!has_preferred
+                            || candidate.plain_type(*slot).is_some_and(ArgType::is_preferred))
                 })
             })
             .collect::<Vec<_>>();
@@ -330,8 +366,9 @@ fn unknown_categories<T>(
         let mut chosen: Option<(char, bool)> = None;
         let mut conflict = false;
         for position in alive {
-            let declared = candidates[*position].args[*slot];
-            let (this, preferred) = (declared.category(), declared.is_preferred());
+            let candidate = &candidates[*position];
+            let this = candidate.args[*slot].category();
+            let preferred = candidate.plain_type(*slot).is_some_and(ArgType::is_preferred);
             match &mut chosen {
                 None => chosen = Some((this, preferred)),
                 Some((wanted, has_preferred)) if *wanted == this => *has_preferred |= preferred,
@@ -519,24 +556,47 @@ fn concrete(
 /// functions of this name. Returns the position of the form, or `None` for a built-in function.
 ///
 /// `n_leading` is the number of forms that precede `pg_catalog` in the search path, or `None` if
-/// the call cannot mean a built-in function.
+/// the call cannot mean a built-in function. `given` has base types, so the caller looks for a form
+/// with exactly the domains of the arguments first.
+#[doc(hidden)]
 pub fn choose_overload_in_path(
     name: &str,
-    forms: &[Vec<ArgType>],
+    forms: &[Form],
     n_leading: Option<usize>,
     given: &[SqlType],
 ) -> Result<Option<usize>, ResolveError> {
+    choose_form(name, forms, n_leading, given).or_else(|error| {
+        if !forms.iter().any(Form::has_domains) {
+            return Err(error);
+        }
+        // PostgreSQL reports an ambiguity. Earlier releases took each domain for its base type.
+        let plain = Vec::from_iter(forms.iter().map(|it| Form::from(it.types.clone())));
+        choose_form(name, &plain, n_leading, given)
+    })
+}
+
+fn choose_form(
+    name: &str,
+    forms: &[Form],
+    n_leading: Option<usize>,
+    given: &[SqlType],
+) -> Result<Option<usize>, ResolveError> {
+    let is_same = |form: &Form, args: &[ArgType]| form.types == args && !form.has_domains();
     let built_ins = facts().named(name).flat_map(|it| expand(it, given));
-    let built_ins = built_ins
-        .filter(|it| n_leading.is_some_and(|n| forms.iter().take(n).all(|form| *form != it.args)));
-    let mut candidates: Vec<Candidate<'_, ()>> =
-        built_ins.map(|it| Candidate { item: &(), args: it.args, variadic: it.variadic }).collect();
+    let built_ins = built_ins.filter(|it| {
+        n_leading.is_some_and(|n| !forms.iter().take(n).any(|form| is_same(form, &it.args)))
+    });
+    let mut candidates: Vec<Candidate<'_, ()>> = built_ins
+        .map(|it| Candidate { item: &(), args: it.args, variadic: it.variadic, domains: &[] })
+        .collect();
     let n_built_ins = candidates.len();
     // A built-in function hides a later form with the same arguments.
-    let is_hidden = |form: &[ArgType]| candidates.iter().any(|it| it.args == form);
+    let is_hidden = |form: &Form| candidates.iter().any(|it| is_same(form, &it.args));
     let shown: Vec<usize> = (0..forms.len()).filter(|it| !is_hidden(&forms[*it])).collect();
-    let candidate = |at: &usize| Candidate { item: &(), args: forms[*at].clone(), variadic: false };
-    candidates.extend(shown.iter().map(candidate));
+    candidates.extend(shown.iter().map(|at| {
+        let Form { types, domains } = &forms[*at];
+        Candidate { item: &(), args: types.clone(), variadic: false, domains }
+    }));
     let ambiguous =
         || ResolveError::Ambiguous(format!("function {name}({}) is not unique", names(given)));
     let chosen = match (exact(&candidates, given), matching(&candidates, given)) {
@@ -550,6 +610,12 @@ pub fn choose_overload_in_path(
     let form = chosen.checked_sub(n_built_ins).map(|at| shown[at]);
     let is_repeated = |at: &usize| forms.iter().filter(|it| **it == forms[*at]).count() > 1;
     if form.as_ref().is_some_and(is_repeated) { Err(ambiguous()) } else { Ok(form) }
+}
+
+/// True if a built-in function, aggregate or window function accepts these arguments.
+#[doc(hidden)]
+pub fn accepts_call(name: &str, given: &[SqlType]) -> bool {
+    facts().named(name).flat_map(|it| expand(it, given)).any(|it| accepts(&it.args, given))
 }
 
 /// Returns the type that `wanted` stands for in a call with the given arguments.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use cortex_functions::registry::{self, ArgType, CastContext, RoutineCall};
+use cortex_functions::registry::{self, ArgType, CastContext, Form, RoutineCall};
 use cortex_shard_api::{
-    Datum, ScalarExpr, SqlType, TypeMod,
+    Datum, Oid, ScalarExpr, SqlType, TypeMod,
     value::row_type::{RowField, RowTypeId},
 };
 use cortex_sql_parser::marks::variadic_array;
@@ -13,20 +13,27 @@ use sqlparser::ast::{
     helpers::attached_token::AttachedToken,
 };
 
-use super::signature::{actual_type, arg_type, output_fields, parameter_types, precedes_built_ins};
+use super::signature::{
+    actual_type, arg_type, comparable, form_of, output_fields, parameter_types, precedes_built_ins,
+};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
         collation::Collated,
         definition::Definition,
+        domains::ValueDomain,
         names::fold_ident,
         resolution::name_parts,
+        spelled_out::SYNTAX,
         syntax_marks::{mark_call, unmark_calls},
         typed::Kind,
         user_types::parsed,
     },
-    catalog::routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
+    catalog::{
+        UserType,
+        routines::{DeclaredType, ParameterMode, Routine, TRIGGER},
+    },
 };
 
 /// An argument as it is written.
@@ -41,7 +48,7 @@ struct Candidate {
     routine: Arc<Routine>,
     /// For each argument, its place among the passed parameters.
     places: Vec<usize>,
-    types: Vec<ArgType>,
+    form: Form,
     /// True if the last arguments are the elements of the variadic parameter.
     is_spread: bool,
 }
@@ -51,6 +58,15 @@ pub(crate) struct Chosen {
     pub routine: Arc<Routine>,
     pub args: Vec<TypedExpr>,
     places: Vec<usize>,
+    /// The domain of the result.
+    domain: ValueDomain,
+}
+
+/// The meaning of a call that is no call of a built-in function.
+pub(crate) enum Callee {
+    Routine(Chosen),
+    /// The name is that of a user's type, and this is the argument after the cast.
+    Cast(TypedExpr),
 }
 
 /// A CALL statement.
@@ -68,7 +84,7 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
     let is_listed = args.iter().all(|it| it.name.is_none() && !it.is_variadic);
     let variadic = passed.iter().position(|it| it.mode == ParameterMode::Variadic);
     let spread = variadic.filter(|at| is_listed && args.len() > *at);
-    let (mut places, mut types) = (Vec::new(), Vec::new());
+    let (mut places, mut form) = (Vec::new(), Form::default());
     for (index, arg) in args.iter().enumerate() {
         let place = match &arg.name {
             Some(name) => passed
@@ -85,7 +101,9 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
         {
             return None;
         }
-        types.push(if spread == Some(place) { ty.variadic_element() } else { ty });
+        let (is_element, domain) = (spread == Some(place), passed[place].ty.domain());
+        form.types.push(if is_element { ty.variadic_element() } else { ty });
+        form.domains.push(domain.map(|it| if is_element { Oid(it.0 & !1) } else { it }));
         places.push(place);
     }
     let is_complete =
@@ -93,7 +111,7 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
     is_complete.then(|| Candidate {
         routine: routine.clone(),
         places,
-        types,
+        form,
         is_spread: spread.is_some(),
     })
 }
@@ -102,9 +120,20 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
 /// stored call was unique, so such a candidate got its defaults later.
 fn drop_later_defaults(candidates: &mut Vec<Candidate>) {
     let width = |it: &Candidate| it.routine.passed().count();
-    let all: Vec<_> = candidates.iter().map(|it| (it.types.clone(), width(it))).collect();
-    candidates
-        .retain(|it| !all.iter().any(|(types, other)| *types == it.types && *other < width(it)));
+    let all: Vec<_> = candidates.iter().map(|it| (it.form.clone(), width(it))).collect();
+    candidates.retain(|it| !all.iter().any(|(form, other)| *form == it.form && *other < width(it)));
+}
+
+/// True if a call by the name of a user's type casts its argument. As in PostgreSQL, the cast must
+/// need no function. Unlike there, a built-in function wins whenever it accepts the argument.
+fn is_cast_to(ty: &UserType, arg: &TypedExpr, has_built_ins: bool, has_routines: bool) -> bool {
+    let (from, to) = (arg.ty.ty, ty.sql_type().ty);
+    let is_built_in = || has_built_ins && registry::accepts_call(&ty.name, &[from]);
+    let is_parameter = from == SqlType::Unknown && !matches!(arg.kind, Kind::Literal(_));
+    to != SqlType::Record
+        && registry::casts_without_function(from, to)
+        && (arg.domain == ValueDomain::Of(ty.oid)
+            || !is_built_in() && !(is_parameter && has_routines))
 }
 
 /// Returns the collation that all string parameters of a call have.
@@ -181,21 +210,44 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<Option<Chosen>, PlanError> {
-        if self.namespace.catalog.routines.is_empty() {
+        Ok(match self.choose_callee(name, args, scope, clause)? {
+            Some(Callee::Routine(chosen)) => Some(chosen),
+            Some(Callee::Cast(_)) | None => None,
+        })
+    }
+
+    /// Like `choose_routine`, but the name may also be that of a user's type: `email('a@b')`.
+    pub(crate) fn choose_callee(
+        &mut self,
+        name: &ObjectName,
+        args: &[FunctionArg],
+        scope: &Scope,
+        clause: Clause,
+    ) -> Result<Option<Callee>, PlanError> {
+        if self.namespace.catalog.routines.is_empty() && self.namespace.catalog.types.is_empty() {
             return Ok(None);
         }
         let mut parts = name_parts(name);
         let (last, schema) = (parts.pop().unwrap_or_default(), parts.pop());
         let definition = self.definition();
-        let routines = match &definition {
-            Some(definition) => definition.routines(self.namespace, schema.as_deref(), &last),
+        let (routines, named_type) = match &definition {
+            // Stored SQL writes each cast with CAST.
+            Some(it) => (it.routines(self.namespace, schema.as_deref(), &last), None),
             // SQL that the server generates calls only built-in functions.
             None if self.view_depth > 0 && self.routines.values.is_none() && schema.is_none() => {
-                Vec::new()
+                (Vec::new(), None)
             }
-            None => self.body_namespace().routines(schema.as_deref(), &last),
+            None => {
+                let (namespace, schema) = (self.body_namespace(), schema.as_deref());
+                let is_cast =
+                    matches!(args, [FunctionArg::Unnamed(_)]) && !SYNTAX.contains(&&*last);
+                let ty = is_cast.then(|| namespace.user_type(schema, &last)).flatten();
+                (namespace.routines(schema, &last), ty)
+            }
         };
-        if routines.is_empty() || args.iter().any(|it| written(it).is_none()) {
+        if routines.is_empty() && named_type.is_none()
+            || args.iter().any(|it| written(it).is_none())
+        {
             return Ok(None);
         }
         self.check_schema(schema.as_deref())?;
@@ -204,13 +256,40 @@ impl Binder<'_> {
         self.routines.expected_row = expected_row;
         let mut candidates: Vec<Candidate> =
             routines.iter().filter_map(|it| candidate(it, &args)).collect();
-        let fixed: Vec<Vec<ArgType>> =
-            candidates.iter().filter(|it| !it.is_spread).map(|it| it.types.clone()).collect();
-        candidates.retain(|it| !it.is_spread || !fixed.contains(&it.types));
+        let fixed: Vec<Form> =
+            candidates.iter().filter(|it| !it.is_spread).map(|it| it.form.clone()).collect();
+        candidates.retain(|it| !it.is_spread || !fixed.contains(&it.form));
+        let exact = form_of(args.iter().map(|it| &it.value));
+        let has_exact = candidates.iter().any(|it| it.form == exact);
+        if let (Some(ty), [arg]) = (&named_type, &args[..])
+            && !has_exact
+            && !arg.is_variadic
+            && is_cast_to(ty, &arg.value, schema.is_none(), !candidates.is_empty())
+        {
+            self.note_cast_call(name);
+            let (to, domain) = ty.declared(false)?;
+            let value = self.cast(arg.value.clone(), to)?;
+            return self.as_domain(value, domain, clause).map(|it| Some(Callee::Cast(it)));
+        }
+        if routines.is_empty() && schema.is_none() {
+            return Ok(None);
+        }
+        // No built-in function has a parameter of a domain.
+        let has_exact_domains = has_exact
+            && exact.has_domains()
+            && args.iter().all(|it| it.value.domain != ValueDomain::Unknown);
+        if has_exact_domains {
+            candidates.retain(|it| it.form == exact);
+        }
         if definition.is_some() {
+            // The arguments of a stored call may be cast only to the base types of its parameters.
+            if candidates.iter().any(|it| it.form.types == exact.types) {
+                candidates.retain(|it| it.form.types == exact.types);
+            }
             drop_later_defaults(&mut candidates);
         }
-        let forms: Vec<Vec<ArgType>> = candidates.iter().map(|it| it.types.clone()).collect();
+        let forms = candidates.iter().map(|it| it.form.clone()).collect();
+        let forms = comparable(forms, args.iter().map(|it| &it.value));
         let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
         // Until the extension is created, its functions serve only the calls that no routine accepts.
         let awaits_extension = registry::yielding_extension(&last)
@@ -226,6 +305,7 @@ impl Binder<'_> {
                     Ok(Some(_))
                 );
         let has_built_ins = !is_replaced
+            && !has_exact_domains
             && (schema.is_none()
                 || schema.as_deref() == Some("public") && registry::is_in_extension(&last));
         let position =
@@ -241,9 +321,10 @@ impl Binder<'_> {
             }
             Ok(None) | Err(_) => return Ok(None),
         };
-        self.note_routine(name, chosen.routine.oid, &given, &chosen.types);
+        self.note_routine(name, chosen.routine.oid, args.iter().map(|it| &it.value), &chosen.form);
         self.require_execute(chosen.routine.oid);
-        self.complete_arguments(chosen, args, clause).map(Some).map_err(|it| it.at(position))
+        let chosen = self.complete_arguments(chosen, args, clause).map_err(|it| it.at(position))?;
+        Ok(Some(Callee::Routine(chosen)))
     }
 
     /// Binds the call of an operator's function.
@@ -277,7 +358,8 @@ impl Binder<'_> {
         args: Vec<Argument>,
         clause: Clause,
     ) -> Result<Chosen, PlanError> {
-        let Candidate { routine, places, mut types, is_spread } = chosen;
+        let Candidate { routine, places, form: Form { mut types, .. }, is_spread } = chosen;
+        let domain = self.domain_of_result(&routine, &types, &args);
         let mut given: Vec<(usize, TypedExpr)> =
             places.iter().copied().zip(args.into_iter().map(|it| it.value)).collect();
         for (place, parameter) in routine.passed().enumerate().filter(|it| !places.contains(&it.0))
@@ -308,7 +390,28 @@ impl Binder<'_> {
                 false => TypedExpr::new(Kind::Literal(Datum::Null), ty),
             });
         }
-        Ok(Chosen { routine, args, places })
+        Ok(Chosen { routine, args, places, domain })
+    }
+
+    /// Returns the declared domain of a routine's result, or the one that `anyelement` stands for.
+    fn domain_of_result(
+        &self,
+        routine: &Routine,
+        declared: &[ArgType],
+        args: &[Argument],
+    ) -> ValueDomain {
+        let is_any = |ty| matches!(ty, ArgType::AnyElement | ArgType::AnyNonArray);
+        let typed = declared.iter().zip(args).filter(|it| it.1.value.ty.ty != SqlType::Unknown);
+        let element = ValueDomain::common(typed.filter_map(|(ty, arg)| match ty {
+            ArgType::AnyArray => Some(self.element_domain(arg.value.domain)),
+            _ => is_any(*ty).then_some(arg.value.domain),
+        }));
+        match arg_type(routine.returns) {
+            ArgType::Type(_) => routine.returns.domain().into(),
+            ArgType::AnyArray => element.array(false),
+            ty if is_any(ty) => element,
+            _ => ValueDomain::Unknown,
+        }
     }
 
     /// Returns the call's description, and the type of its result in this statement.
@@ -351,7 +454,12 @@ impl Binder<'_> {
         chosen: Chosen,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
-        let Chosen { routine, mut args, places } = chosen;
+        let domain = chosen.domain;
+        Ok(self.inline_or_call(chosen, clause)?.with_domain(domain))
+    }
+
+    fn inline_or_call(&mut self, chosen: Chosen, clause: Clause) -> Result<TypedExpr, PlanError> {
+        let Chosen { routine, mut args, places, .. } = chosen;
         let expected_row = self.routines.expected_row.take();
         if routine.is_procedure {
             return Err(PlanError::new(

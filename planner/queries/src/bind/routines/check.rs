@@ -12,7 +12,7 @@ use cortex_sql_parser::{
 use sqlparser::ast::Statement;
 
 use super::{
-    Variables,
+    VariableType, Variables,
     signature::{parameter_types, resolve_type_for},
 };
 pub use crate::deprecated::default_uses;
@@ -86,10 +86,12 @@ pub(crate) fn resolve(
     bind: impl FnOnce(&mut Binder<'_>) -> Result<(), PlanError>,
 ) -> Result<Resolution, PlanError> {
     Resolution::record(namespace, settings, &sql.text, |binder| {
+        let types = parameter_types(routine, &[])?.into_iter().zip(&routine.parameters);
+        let types = types.map(|(ty, it)| VariableType { domain: it.ty.domain(), ..ty.into() });
         binder.routines.variables = Some(Variables {
             program: routine.program()?.clone(),
             scope: Some(sql.scope),
-            types: parameter_types(routine, &[])?.into_iter().map(Into::into).collect(),
+            types: types.collect(),
             conflict: Conflict::UseColumn,
             tables: Vec::new(),
             collation: None,

@@ -113,7 +113,8 @@ impl<'b> Body<'b, '_> {
             {
                 return self.refuse_variable(slot);
             }
-            self.define(slot, ty.map(|ty| stand_in(slot, ty)));
+            let domain = self.routine.parameters.get(slot).and_then(|it| it.ty.domain());
+            self.define(slot, ty.map(|ty| stand_in(slot, ty).with_domain(domain)));
         }
         Ok(())
     }

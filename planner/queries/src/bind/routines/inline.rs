@@ -22,6 +22,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope, TypedExpr,
         collation::Collated,
+        domains::ValueDomain,
         fast::plain_select,
         typed::{Kind, is_stable},
         write::is_write,
@@ -354,6 +355,10 @@ impl Binder<'_> {
             };
             column.collated = Collated::of_column(column.ty.ty, declared);
             (column.name, column.source) = (name, (0, 0));
+            column.domain = match routine.parameters.iter().any(|it| it.ty.is_polymorphic()) {
+                true => ValueDomain::Unknown,
+                false => self.field_domain(ty, at).unwrap_or(ValueDomain::Base),
+            };
         }
         Ok(rows)
     }

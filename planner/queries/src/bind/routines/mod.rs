@@ -1,7 +1,7 @@
 //! Binds the calls of user-defined routines and the statements inside them.
 
 mod aggregate;
-mod call;
+pub(crate) mod call;
 pub mod check;
 mod compile;
 mod compile_query;
@@ -43,6 +43,8 @@ pub struct RoutineState {
     pub is_maintenance: bool,
     /// The client's parameters that have a named row type, by index. Their values arrive as text.
     pub row_parameters: std::collections::BTreeMap<usize, cortex_shard_api::TypeMod>,
+    /// The client's parameters that are declared with a domain, by index.
+    pub parameter_domains: std::collections::BTreeMap<usize, cortex_shard_api::Oid>,
     /// True if it calls a STABLE routine, which reads the statement's snapshot.
     pub has_stable_calls: bool,
     pub over_locked_rows: crate::query::locked_stream::OverLockedRows,

@@ -1,13 +1,13 @@
 //! Chooses a user's operator for two operands.
 
-use cortex_functions::registry::{self, ArgType};
+use cortex_functions::registry::{self, Form};
 use cortex_shard_api::SqlType;
 use sqlparser::ast::BinaryOperator;
 
-use super::signature::arg_type;
+use super::signature::{arg_type, comparable, form_of};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, operators::operator_name},
+    bind::{Binder, TypedExpr, operators::operator_name},
     catalog::aggregates::Support,
 };
 
@@ -28,7 +28,7 @@ impl Binder<'_> {
     pub(in crate::bind) fn choose_operator(
         &mut self,
         operator: &BinaryOperator,
-        given: [SqlType; 2],
+        operands: [&TypedExpr; 2],
     ) -> Result<Option<Support>, PlanError> {
         // Stored and generated SQL calls the functions of operators by name.
         let is_generated =
@@ -36,44 +36,60 @@ impl Binder<'_> {
         if self.namespace.catalog.schema_objects.is_empty() || is_generated {
             return Ok(None);
         }
-        let (symbol, namespace) = (operator_name(operator), self.body_namespace());
+        let symbol = operator_name(operator);
         let written = match operator {
             BinaryOperator::PGCustomBinaryOperator(parts) if let [.., schema, _] = &parts[..] => {
                 Some(cortex_sql_parser::parse_fragment(schema, |it| it.name())?)
             }
             _ => None,
         };
-        let path = written.as_ref().map_or(&namespace.search_path[..], std::slice::from_ref);
-        let mut found = Vec::<(Vec<ArgType>, Support)>::new();
+        let (forms, mut functions) = self.operators_named(written.as_ref(), &symbol);
+        if forms.is_empty() {
+            return Ok(None);
+        }
+        self.check_schema(written.as_deref())?;
+        let (given, alike) = (operands.map(|it| it.ty.ty), alike(operands));
+        let types = alike.map(|it| it.ty.ty);
+        let built_in = registry::resolve_operator(&symbol, Some(given[0]), given[1]).ok();
+        let built_in = built_in.filter(|_| written.as_ref().is_none_or(|it| it == "public"));
+        let (forms, exact) = (comparable(forms, operands), form_of(alike));
+        let only = |wanted: &Form| {
+            let mut found = (0..forms.len()).filter(|at| forms[*at] == *wanted);
+            found.next().filter(|_| found.next().is_none())
+        };
+        let exact = only(&exact).or_else(|| only(&exact.types.clone().into()));
+        let chosen = match (built_in, exact) {
+            (Some(call), _) if exact.is_none() || call.arg_types == types && written.is_none() => {
+                None
+            }
+            (_, Some(at)) => Some(at),
+            _ => registry::choose_overload_in_path(&symbol, &forms, None, &given).ok().flatten(),
+        };
+        Ok(chosen.map(|at| functions.swap_remove(at)))
+    }
+
+    /// Returns the operand types and the functions of the operators in a schema or the search path.
+    fn operators_named(&self, schema: Option<&String>, symbol: &str) -> (Vec<Form>, Vec<Support>) {
+        let namespace = self.body_namespace();
+        let path = schema.map_or(&namespace.search_path[..], std::slice::from_ref);
+        let (mut forms, mut functions) = (Vec::new(), Vec::new());
         for schema in path.iter().filter_map(|it| namespace.catalog.schema_by_name(it)) {
             let own =
                 namespace.catalog.schema_objects.values().filter(|it| it.schema == schema.oid);
             for operator in own.filter_map(|it| it.operator()).filter(|it| it.symbol == symbol) {
-                let form = operator.operands.map(arg_type).to_vec();
-                if found.iter().all(|it| it.0 != form) {
-                    found.push((form, operator.function.clone()));
+                let form =
+                    operator.operands.iter().map(|it| (arg_type(*it), it.domain())).collect();
+                if !forms.contains(&form) {
+                    forms.push(form);
+                    functions.push(operator.function.clone());
                 }
             }
         }
-        if found.is_empty() {
-            return Ok(None);
-        }
-        self.check_schema(written.as_deref())?;
-        // An untyped operand first counts as having the type of the other.
-        let alike = [0, 1].map(|at| given[if given[at] == SqlType::Unknown { 1 - at } else { at }]);
-        let built_in = registry::resolve_operator(&symbol, Some(given[0]), given[1]).ok();
-        let built_in = built_in.filter(|_| written.as_ref().is_none_or(|it| it == "public"));
-        let exact = found.iter().position(|it| it.0 == alike.map(ArgType::Type));
-        let chosen = match (built_in, exact) {
-            (Some(call), _) if exact.is_none() || call.arg_types == alike && written.is_none() => {
-                None
-            }
-            (_, Some(at)) => Some(at),
-            _ => {
-                let forms = Vec::from_iter(found.iter().map(|it| it.0.clone()));
-                registry::choose_overload_in_path(&symbol, &forms, None, &given).ok().flatten()
-            }
-        };
-        Ok(chosen.map(|at| found.swap_remove(at).1))
+        (forms, functions)
     }
+}
+
+/// Replaces an untyped operand by the other, whose type it first counts as having.
+fn alike(operands: [&TypedExpr; 2]) -> [&TypedExpr; 2] {
+    [0, 1].map(|at| operands[if operands[at].ty.ty == SqlType::Unknown { 1 - at } else { at }])
 }

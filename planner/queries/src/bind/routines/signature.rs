@@ -1,6 +1,6 @@
 //! Resolves the types that routines declare.
 
-use cortex_functions::registry::{self, ArgType};
+use cortex_functions::registry::{self, ArgType, Form};
 use cortex_shard_api::{
     Oid, SqlType, TypeMod,
     value::row_type::{RowField, RowTypeId, RowTypes},
@@ -9,6 +9,7 @@ use cortex_sql_parser::ddl::routine::TypeName;
 
 use crate::{
     PlanError, PlanErrorKind,
+    bind::{TypedExpr, domains::ValueDomain},
     catalog::{
         Catalog, Namespace, Relation,
         edit::TEMPORARY_SCHEMA,
@@ -105,6 +106,22 @@ pub fn resolve_type(namespace: &Namespace, name: &TypeName) -> Result<DeclaredTy
                 )
             })
         }
+    }
+}
+
+/// Returns the form that these arguments match exactly.
+pub(super) fn form_of<'e>(args: impl IntoIterator<Item = &'e TypedExpr>) -> Form {
+    args.into_iter().map(|it| (ArgType::Type(it.ty.ty), it.domain.oid())).collect()
+}
+
+/// Removes the domains from the forms if that of an argument is not known.
+pub(super) fn comparable<'e>(
+    forms: Vec<Form>,
+    args: impl IntoIterator<Item = &'e TypedExpr>,
+) -> Vec<Form> {
+    match args.into_iter().any(|it| it.domain == ValueDomain::Unknown) {
+        true => forms.into_iter().map(|it| it.types.into()).collect(),
+        false => forms,
     }
 }
 

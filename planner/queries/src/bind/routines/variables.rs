@@ -6,7 +6,10 @@ use cortex_functions::registry::CastContext;
 use cortex_shard_api::{
     Oid, ScalarExpr, SqlType, TypeMod, collation::Collation, value::row_type::RowField,
 };
-use cortex_sql_parser::plpgsql::{Conflict, NameScope, Program, Slot};
+use cortex_sql_parser::{
+    ddl::routine::TypeName,
+    plpgsql::{Conflict, Declared, NameScope, Program, Slot},
+};
 use datafusion::{
     catalog::TableProvider, common::TableReference, datasource::provider_as_source,
     logical_expr::LogicalPlanBuilder,
@@ -15,7 +18,9 @@ use sqlparser::ast::Query;
 
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, TypedExpr, collation::Collated, typed::Kind},
+    bind::{
+        Binder, Clause, Scope, TypedExpr, collation::Collated, domains::ValueDomain, typed::Kind,
+    },
     query::{PlanColumn, Relational, engine_error},
 };
 
@@ -66,11 +71,23 @@ impl Binder<'_> {
             .filter(|_| self.view_depth == 0 || self.routines.values.is_some())
     }
 
+    /// Returns the domain of a variable. One that takes its type from elsewhere may have lost it.
+    fn variable_domain(&self, slot: Slot, recorded: Option<Oid>) -> ValueDomain {
+        let program = self.variables().filter(|it| it.scope.is_some()).map(|it| &it.program);
+        let is_written = program.is_some_and(|it| match it.variables[slot].ty {
+            Declared::Parameter => !it.is_polymorphic,
+            Declared::Type(TypeName::BuiltIn(_) | TypeName::Named(_)) => true,
+            _ => false,
+        });
+        if is_written || recorded.is_some() { recorded.into() } else { ValueDomain::Unknown }
+    }
+
     fn variable_value(&mut self, slot: Slot) -> Result<TypedExpr, PlanError> {
         let unavailable =
             || PlanError::new(PlanErrorKind::Internal, "the variable has no value here");
         if let Some(values) = &self.routines.values {
-            let value = values[slot].clone().ok_or_else(unavailable)?;
+            let mut value = values[slot].clone().ok_or_else(unavailable)?;
+            value.domain = self.variable_domain(slot, value.domain.oid());
             return Ok(match self.variables().and_then(|it| it.collation) {
                 Some(collation) => value.with_collation(Collated::Implicit(collation)),
                 None => value,
@@ -113,7 +130,8 @@ impl Binder<'_> {
             }
             None => known.ty,
         };
-        let value = TypedExpr::new(Kind::Parameter(index), ty);
+        let value = TypedExpr::new(Kind::Parameter(index), ty)
+            .with_domain(self.variable_domain(slot, known.domain));
         Ok(match collation {
             Some(collation) => value.with_collation(Collated::Implicit(collation)),
             None => value,
@@ -163,8 +181,13 @@ impl Binder<'_> {
         value: &TypedExpr,
         field: usize,
     ) -> Option<Collation> {
+        *self.type_of_variable(value)?.collations.get(field)?
+    }
+
+    /// Returns the declared type, if the value is a variable.
+    pub(in crate::bind) fn type_of_variable(&self, value: &TypedExpr) -> Option<&VariableType> {
         let Kind::Parameter(index) = value.kind else { return None };
-        *self.variables()?.types.get(*self.routines.read.get(index)?)?.collations.get(field)?
+        self.variables()?.types.get(*self.routines.read.get(index)?)
     }
 
     /// Decides between a column and a variable of the same name.
@@ -238,6 +261,7 @@ impl Binder<'_> {
             column,
             source: (0, 0),
             collated: Collated::of_column(it.ty.ty, declared(index)),
+            domain: it.domain.into(),
         });
         Ok(Some(Relational {
             columns: columns.collect(),

@@ -1,10 +1,10 @@
 //! Spells out the calls of functions, and the parameters of the routine that contains the text.
 
-use cortex_shard_api::value::record;
+use cortex_shard_api::{Oid, SqlType, value::record};
 use cortex_sql_parser::{marks::variadic_array, parse_type};
 use sqlparser::ast::{
-    AccessExpr, CastKind, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
-    ObjectName, Spanned, TableAlias, TableFactor, Value,
+    AccessExpr, CastKind, DataType, Expr, Function, FunctionArg, FunctionArgExpr,
+    FunctionArguments, Ident, ObjectName, Spanned, TableAlias, TableFactor, Value,
 };
 
 use super::{Speller, in_front};
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Names that look like functions but take no schema.
-const SYNTAX: [&str; 6] = ["coalesce", "greatest", "grouping", "least", "nullif", "row"];
+pub(crate) const SYNTAX: [&str; 6] = ["coalesce", "greatest", "grouping", "least", "nullif", "row"];
 
 pub(super) fn numbered(number: usize) -> Expr {
     Expr::value(Value::Placeholder(format!("${number}")))
@@ -71,30 +71,58 @@ impl Speller<'_> {
         *name = vec![in_front(&schema.name), identifier(&routine.name)].into();
         if after
             .routines_named(&routine.name)
-            .any(|it| it.schema == routine.schema && it.oid != routine.oid)
+            .any(|it| it.oid != routine.oid && it.schema == routine.schema)
+            || after.type_by_name(routine.schema, &routine.name).is_some()
         {
             self.cast_arguments(called, args);
         }
     }
 
     /// Writes out the implicit casts, so that the call matches one overload exactly.
-    fn cast_arguments(&self, called: &CalledRoutine, args: &mut [FunctionArg]) {
-        for (arg, (given, wanted)) in args.iter_mut().zip(called.given.iter().zip(&called.wanted)) {
+    fn cast_arguments(&mut self, called: &CalledRoutine, args: &mut [FunctionArg]) {
+        for (arg, cast) in args.iter_mut().zip(&called.casts) {
             let (FunctionArg::Unnamed(arg)
             | FunctionArg::Named { arg, .. }
             | FunctionArg::ExprNamed { arg, .. }) = arg;
-            if let FunctionArgExpr::Expr(value) = arg
-                && given != wanted
-                && !record::is_in(*wanted)
+            if let (FunctionArgExpr::Expr(value), Some((ty, domain))) = (arg, *cast)
+                && !record::is_in(ty)
                 && variadic_array(value).is_none()
-                && let Ok(data_type) = parse_type(&with_schemas(true, || {
-                    names::value_type(self.after, (*wanted).into())
-                }))
+                && let Ok(mut data_type) = parse_type(&self.parameter_type(ty, domain))
             {
+                self.constants.type_name(&mut data_type);
                 let expr = Box::new(value.clone());
                 *value = Expr::Cast { kind: CastKind::Cast, expr, data_type, format: None };
             }
         }
+    }
+
+    /// Returns the name of a parameter's type. A domain with a length is left out, because an
+    /// explicit cast would truncate a value that the call rejects.
+    fn parameter_type(&self, ty: SqlType, domain: Option<Oid>) -> String {
+        let catalog = self.before();
+        let found = domain.and_then(|it| catalog.type_by_oid(it));
+        with_schemas(true, || match found.filter(|it| it.sql_type().typmod < 0) {
+            Some(found) => {
+                let brackets = if domain == Some(found.oid) { "" } else { "[]" };
+                names::user_type(catalog, found.schema, &found.name) + brackets
+            }
+            None => names::value_type(catalog, ty.into()),
+        })
+    }
+
+    /// Returns `CAST(x AS email)` for `email(x)`, which a later function could take over.
+    pub(super) fn cast_of_call(&mut self, expr: &Expr) -> Option<Expr> {
+        let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr
+        else {
+            return None;
+        };
+        let [FunctionArg::Unnamed(FunctionArgExpr::Expr(arg))] = &list.args[..] else {
+            return None;
+        };
+        self.resolution.cast_calls.get(&name.span())?;
+        self.n_cast_calls += 1;
+        let (expr, data_type) = (Box::new(arg.clone()), DataType::Custom(name.clone(), Vec::new()));
+        Some(Expr::Cast { kind: CastKind::Cast, expr, data_type, format: None })
     }
 
     /// Spells out a function in FROM. The relation keeps its name if the function is renamed.

@@ -8,7 +8,7 @@ use cortex_shard_api::{
     Datum, Oid, ScalarExpr, SqlType, TypeMod,
     revision::as_written,
     value::{
-        ValueSettings,
+        ValueSettings, record,
         row_type::{RowTypeId, RowTypes},
         text,
         text_search::object_name,
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::catalog::{
     domain_casts::DomainCast,
-    routines::ParameterMode,
+    routines::{DeclaredType, ParameterMode, Routine},
     schema_objects::class_named_by,
     written_calls::{WrittenCall, marked_collation},
 };
@@ -266,11 +266,29 @@ impl<'a> Deparser<'a> {
 
     fn routine_call(&self, routine: Oid, args: &[ScalarExpr]) -> Option<Node<'a>> {
         let routine = self.catalog.routines.get(&routine)?;
+        // A stored expression has no domains, so only casts keep a restore from choosing another
+        // overload, or a cast to the type of this name.
+        let has_domain = |it: &Routine| it.inputs().any(|it| it.ty.domain().is_some());
+        let overloads = || self.catalog.routines_named(&routine.name);
+        let needs_casts = overloads().nth(1).is_some() && overloads().any(|it| has_domain(it))
+            || self.catalog.type_by_name(routine.schema, &routine.name).is_some();
         let nodes = routine.inputs().zip(args).map(|(parameter, arg)| match parameter.mode {
             ParameterMode::Variadic => Node::VariadicArgument(self.node(arg).into()),
+            _ if needs_casts => self.cast_argument(arg, parameter.ty),
             _ => self.node(arg),
         });
         Some(Node::Call(Callee::Routine(routine, types_of(args)), nodes.collect()))
+    }
+
+    /// Returns an argument with a cast to the type of its parameter.
+    fn cast_argument(&self, arg: &ScalarExpr, declared: DeclaredType) -> Node<'a> {
+        let (node, ty) = (self.node(arg), arg.ty().ty);
+        match (node, declared.domain()) {
+            (node, Some(domain)) => node.cast_to_domain(self.catalog, domain),
+            (node @ (Node::Cast { .. } | Node::Constant(..)), None) => node,
+            (node, None) if declared.is_polymorphic() || record::is_in(ty) => node,
+            (node, None) => node.cast(ty, ty.into()),
+        }
     }
 
     /// Recognizes the call of a user's function, and a field of a named row.
@@ -319,11 +337,7 @@ impl<'a> Deparser<'a> {
             }
             value => value,
         };
-        Some(Node::DomainCast {
-            arg: self.node(operand).into(),
-            domain: ty,
-            is_array: ty.oid != domain,
-        })
+        Some(self.node(operand).cast_to_domain(self.catalog, domain))
     }
 
     fn literal(&self, value: &Datum, ty: TypeMod) -> Node<'a> {

@@ -3,7 +3,7 @@
 
 use std::cell::RefCell;
 
-use cortex_functions::registry::{self, ArgType};
+use cortex_functions::registry::{self, Form};
 use cortex_shard_api::{
     Oid, SqlType, TypeMod,
     collation::Collation,
@@ -102,7 +102,7 @@ pub fn collation_name(catalog: &Catalog, collation: Collation) -> String {
 }
 
 /// Returns the name of a user's type or of a relation's row type.
-pub(super) fn user_type(catalog: &Catalog, schema: Oid, name: &str) -> String {
+pub(crate) fn user_type(catalog: &Catalog, schema: Oid, name: &str) -> String {
     if registry::type_by_name(name).is_some() {
         return qualified(catalog, schema, name);
     }
@@ -182,17 +182,14 @@ fn unqualified_call(catalog: &Catalog, name: &str, args: &[SqlType]) -> Option<O
 }
 
 /// Returns the parameter types of a routine for these positional arguments.
-fn form(routine: &Routine, args: &[SqlType]) -> Option<Vec<ArgType>> {
+fn form(routine: &Routine, args: &[SqlType]) -> Option<Form> {
     let variadic = routine.passed().find(|it| it.mode == ParameterMode::Variadic);
     let types = args.iter().enumerate().map(|(at, given)| {
         let parameter = routine.passed().nth(at).or(variadic)?;
         let is_element = parameter.mode == ParameterMode::Variadic && given.element().is_none();
-        Some(if is_element {
-            arg_type(parameter.ty).variadic_element()
-        } else {
-            arg_type(parameter.ty)
-        })
+        let ty = arg_type(parameter.ty);
+        Some((if is_element { ty.variadic_element() } else { ty }, parameter.ty.domain()))
     });
     let is_complete = routine.passed().skip(args.len()).all(|it| it.default.is_some());
-    types.collect::<Option<Vec<_>>>().filter(|_| is_complete)
+    types.collect::<Option<Form>>().filter(|_| is_complete)
 }

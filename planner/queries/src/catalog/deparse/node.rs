@@ -3,10 +3,10 @@
 //! `expr` builds it from a bound expression, and `query_expr` from resolved syntax. Objects are
 //! identified, not named, and implicit casts are nodes.
 
-use cortex_shard_api::{SqlType, TypeMod};
+use cortex_shard_api::{Oid, SqlType, TypeMod};
 
 use super::layout::Text;
-use crate::catalog::{UserType, routines::Routine};
+use crate::catalog::{Catalog, UserType, routines::Routine};
 
 pub(super) enum Node<'c> {
     /// A column, in quotes where it needs them.
@@ -102,7 +102,7 @@ pub(super) enum Syntax {
     Trim(&'static str),
 }
 
-impl Node<'_> {
+impl<'c> Node<'c> {
     pub fn atom(text: impl Into<Text>) -> Self {
         Node::Atom(text.into())
     }
@@ -113,6 +113,19 @@ impl Node<'_> {
 
     pub fn cast(self, from: SqlType, to: TypeMod) -> Self {
         Node::Cast { arg: Box::new(self), from, to }
+    }
+
+    /// Casts to a domain or an array of one, unless the node is such a cast or the domain is gone.
+    pub fn cast_to_domain(self, catalog: &'c Catalog, oid: Oid) -> Self {
+        match (self, catalog.type_by_oid(oid)) {
+            (node @ Node::DomainCast { domain, .. }, Some(wanted)) if domain.oid == wanted.oid => {
+                node
+            }
+            (node, Some(domain)) => {
+                Node::DomainCast { arg: node.into(), domain, is_array: domain.oid != oid }
+            }
+            (node, None) => node,
+        }
     }
 
     pub fn negated_if(self, is_negated: bool) -> Self {

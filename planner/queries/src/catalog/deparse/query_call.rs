@@ -125,7 +125,8 @@ impl<'a> QueryPrinter<'a> {
     pub fn routine_call(&self, name: &ObjectName, args: &[FunctionArg]) -> Option<Node<'a>> {
         let (called, catalog) =
             (self.resolution.routines.get(&name.span())?, &self.namespace.catalog);
-        let nodes = args.iter().zip(&called.wanted).map(|(arg, wanted)| {
+        let declared = called.wanted.iter().zip(&called.casts);
+        let nodes = args.iter().zip(declared).map(|(arg, (wanted, cast))| {
             let (label, value) = match arg {
                 FunctionArg::Unnamed(value) => (None, value),
                 FunctionArg::Named { name, arg, .. }
@@ -137,6 +138,10 @@ impl<'a> QueryPrinter<'a> {
             let value = match value {
                 FunctionArgExpr::Expr(value) => self.arguments(&[value], &[*wanted])?.pop()?,
                 row => Node::atom(row.to_string()),
+            };
+            let value = match cast.and_then(|it| it.1) {
+                Some(domain) => value.cast_to_domain(catalog, domain),
+                None => value,
             };
             Some(match label {
                 Some(name) => Node::NamedArgument(name, value.into()),

@@ -318,7 +318,7 @@ impl<'a> QueryPrinter<'a> {
             }
             (Expr::Value(value), _) if value.value == Value::Null => Some(Node::Constant(None, to)),
             (arg, _) => match self.resolution.type_of(arg) {
-                Some(from) if from == to => self.node(arg),
+                Some(from) if from == to && !self.resolution.has_domain(arg) => self.node(arg),
                 from => Some(self.node(arg)?.cast(from.unwrap_or(to).ty, to)),
             },
         }

@@ -16,6 +16,7 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         names::fold_ident,
+        routines::call::Callee,
         stands_alone,
         typed::{Kind, TypedExpr},
     },
@@ -221,8 +222,15 @@ impl Binder<'_> {
             return Ok(calls);
         }
         if let Some((name, args)) = function.call
-            && let Some(chosen) = self.choose_routine(name, args, scope, Clause::FromFunction)?
+            && let Some(callee) = self.choose_callee(name, args, scope, Clause::FromFunction)?
         {
+            let chosen = match callee {
+                Callee::Routine(chosen) => chosen,
+                Callee::Cast(value) => {
+                    refuse_nested_sets(std::slice::from_ref(&value))?;
+                    return Ok(vec![value]);
+                }
+            };
             self.routines.expected_row = self.defined_row(function.alias)?;
             let is_named = matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.typmod >= 0);
             if self.routines.expected_row.is_some()
@@ -256,16 +264,25 @@ impl Binder<'_> {
             return args
                 .into_iter()
                 .map(|arg| {
-                    self.call(&function.name, vec![arg], function.position, Clause::FromFunction)
+                    let domain = self.element_domain(arg.domain);
+                    let call = self.call(
+                        &function.name,
+                        vec![arg],
+                        function.position,
+                        Clause::FromFunction,
+                    )?;
+                    Ok(call.with_domain(domain))
                 })
                 .collect();
         }
-        Ok(vec![match self.special_form(&function.name, args, function.position)? {
+        let domain = self.result_domain(&function.name, &Vec::from_iter(&args));
+        let call = match self.special_form(&function.name, args, function.position)? {
             Ok(form) => form,
             Err(args) => {
                 self.call(&function.name, args, function.position, Clause::FromFunction)?
             }
-        }])
+        };
+        Ok(vec![call.with_domain(domain)])
     }
 
     /// A relation of the calls' rows; with `left`, for each of its rows.

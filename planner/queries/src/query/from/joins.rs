@@ -19,6 +19,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope,
+        domains::common_domain,
         names::{Joined, ScopeColumn, ScopeRelation, fold_ident},
         outer_aggregates::refuse_outer_aggregates,
         search::conjuncts,
@@ -424,7 +425,10 @@ impl Binder<'_> {
             let (pair, ty) = self.unify(vec![left_expr, right_expr], "JOIN/USING")?;
             let expr = match (join_type, pair.as_slice()) {
                 (JoinType::Right, [_, right]) => right.clone(),
-                (JoinType::Full, _) => TypedExpr::new(Kind::Coalesce(pair), ty),
+                (JoinType::Full, _) => {
+                    let domain = common_domain(&pair);
+                    TypedExpr::new(Kind::Coalesce(pair), ty).with_domain(domain)
+                }
                 (_, [left, ..]) => left.clone(),
                 (_, []) => return Err(PlanError::new(PlanErrorKind::Internal, "empty USING pair")),
             };

@@ -136,7 +136,8 @@ impl Binder<'_> {
             let value = self.as_domain(value, *domain, Clause::FromFunction)?;
             let own = self.fresh(name);
             exprs.push(lower(&value)?.alias(&own));
-            members.push(plan_column(name, *ty, Column::from_name(own)));
+            let column = plan_column(name, *ty, Column::from_name(own));
+            members.push(PlanColumn { domain: value.domain, ..column });
         }
         columns.splice(..1, members);
         project(plan, exprs)

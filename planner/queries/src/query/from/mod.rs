@@ -45,6 +45,7 @@ use crate::{
     bind::{
         Binder, Scope,
         collation::Collated,
+        domains::ValueDomain,
         names::{ScopeColumn, ScopeRelation, fold_ident, plan_column, table_relation},
         search::TableRows,
         system_columns::{self, Named},
@@ -279,6 +280,7 @@ impl Binder<'_> {
                 column: Column::from_name(own),
                 source,
                 collated,
+                domain: expr.domain,
             });
         }
         for (_, table, key, version) in locked {
@@ -415,6 +417,7 @@ impl Binder<'_> {
                         column: plan_column(&qualifier, name),
                         source: (0, 0),
                         collated: Collated::of_type(ty.ty),
+                        domain: ValueDomain::Base,
                     })
                     .collect();
                 let mut item = self.derived_item(
@@ -502,6 +505,9 @@ impl Binder<'_> {
             .map_err(engine_error)?;
         let instance = self.next_instance();
         let mut relation = table_relation(table, alias_name, instance, 0, Some(&qualifier));
+        if self.namespace.catalog.materialized(table.descriptor.oid).is_some() {
+            relation.columns.iter_mut().for_each(|it| it.expr.domain = ValueDomain::Unknown);
+        }
         relation.hidden = system_columns::of_scan(named, &relation.name, instance, &qualifier);
         if identity == Identity::With {
             relation.identity = Some((
@@ -681,7 +687,8 @@ pub(super) fn derived_column(
         system,
     };
     let kind = Kind::Column { column: Arc::new(reference), level: 0 };
-    let expr = TypedExpr::new(kind, column.ty).with_collation(column.collated);
+    let expr =
+        TypedExpr::new(kind, column.ty).with_collation(column.collated).with_domain(column.domain);
     ScopeColumn { name: column.name.clone(), expr }
 }
 

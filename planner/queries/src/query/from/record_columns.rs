@@ -88,6 +88,7 @@ impl Binder<'_> {
             exprs.push(lower(field)?.alias(&own));
             replacements.push(PlanColumn {
                 collated: field.collation().as_column(),
+                domain: field.domain,
                 ..plan_column(name, field.ty, Column::from_name(own))
             });
         }
