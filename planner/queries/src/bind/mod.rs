@@ -59,6 +59,9 @@ mod named_arguments;
 /// Rows of relations as values.
 mod whole_row;
 
+/// Subscripts of arrays and other types.
+mod subscripts;
+
 /// Fields of records, letters of names.
 mod fields;
 

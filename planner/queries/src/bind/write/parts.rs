@@ -13,7 +13,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, Clause, Scope, TypedExpr,
-        expr::{ArraySubscript, not_subscripted},
+        subscripts::{ArraySubscript, not_subscripted},
         typed::Kind,
         types::Target,
     },
