@@ -1,6 +1,8 @@
 //! Builds pg_locks: the table locks and the waits of this gateway, and the advisory and catalog object locks of
 //! all gateways.
 
+use std::collections::HashSet;
+
 use cortex_cluster::catalog::objects;
 use cortex_planner::catalog::edit::DATABASE;
 use cortex_shard_api::{
@@ -21,20 +23,22 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
     let database = oid(session.catalog().current_database());
     let process = |txn: TxnId| {
         let found = sessions.iter().find(|it| it.txn == Some(txn));
-        found.map_or(Datum::Null, |it| Datum::Int4(it.process_id))
+        found.map(|it| it.process_id)
     };
+    let mut listed = HashSet::new();
     for (table, txn, lock, granted) in session.store().locks().snapshot() {
         let mode = match lock {
             TableLock::Shared => "RowExclusiveLock",
             TableLock::Exclusive => "AccessExclusiveLock",
             TableLock::Mode(mode) => mode.lock_name(),
         };
+        listed.insert((table, process(txn), mode, granted));
         rows.push([
             ("locktype", text("relation")),
             ("database", database.clone()),
             ("relation", oid(table)),
             ("virtualtransaction", text(txn.to_string())),
-            ("pid", process(txn)),
+            ("pid", process(txn).map_or(Datum::Null, Datum::Int4)),
             ("mode", text(mode)),
             ("granted", Datum::Bool(granted)),
             ("fastpath", Datum::Bool(false)),
@@ -82,6 +86,12 @@ pub async fn pg_locks(session: &dyn SessionInfo, rows: &mut Rows) -> Result<(), 
             ("relation", false) => "AccessExclusiveLock",
             _ => request.lock.mode_name(),
         };
+        // With other gateways, a table lock is also held on the meta process.
+        if kind == "relation"
+            && listed.remove(&(Oid(object), Some(request.process_id), mode, is_granted))
+        {
+            continue;
+        }
         let database = match (kind, key.database) {
             ("advisory", 0) => oid(DATABASE),
             ("advisory", other) => oid(Oid(other)),
