@@ -21,7 +21,7 @@ use crate::{
     ddl::{DdlCommand, cursor::Cursor, is_ddl, parse_ddl},
     missing_syntax,
     positions::{byte_offset, char_position, near, syntax_error},
-    tokens::{is_significant, lenient_tokens, parser},
+    tokens::{is_significant, lenient_tokens, parser, stored_tokens},
 };
 
 pub use crate::tokens::tokenize;
@@ -163,8 +163,8 @@ pub fn parse_query(sql: &str) -> Result<Box<Query>, ParseError> {
 /// Parses the stored text of a view, which an earlier release may have written.
 pub fn parse_stored_query(sql: &str) -> Result<Box<Query>, ParseError> {
     // Earlier releases accepted syntax of other dialects, such as JOIN without ON.
-    parse_all(sql, lenient_tokens(sql)?, grammar::query).or_else(|error| {
-        let mut tokens = lenient_tokens(sql)?;
+    parse_all(sql, stored_tokens(sql)?, grammar::query).or_else(|error| {
+        let mut tokens = stored_tokens(sql)?;
         tokens.insert(0, TokenWithSpan::wrap(Token::Placeholder(crate::marks::LEGACY.to_owned())));
         let query = parse_all(sql, tokens, |parser| {
             parser.advance_token();
@@ -194,7 +194,7 @@ pub fn parse_dumped_view(sql: &str) -> Option<Parsed> {
 
 /// Parses a stored expression, which an earlier release may have written.
 pub fn parse_stored_expr(sql: &str) -> Result<Expr, ParseError> {
-    parser(lenient_tokens(sql)?).parse_expr().map_err(|error| syntax_error(sql, &error))
+    parser(stored_tokens(sql)?).parse_expr().map_err(|error| syntax_error(sql, &error))
 }
 
 /// Parses a type name, such as that of a parameter of PREPARE.

@@ -6,7 +6,7 @@ use sqlparser::{
 };
 
 use crate::{
-    CortexDialect, ParseError, ParseErrorKind, lexing,
+    CortexDialect, ParseError, ParseErrorKind, array_types, lexing,
     positions::{byte_offset, char_position, position_of_byte},
     unicode_escapes,
 };
@@ -21,6 +21,11 @@ pub(crate) fn is_significant(token: &Token) -> bool {
 /// Splits an SQL string into tokens, whitespace included.
 pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
     lenient_tokens(sql).map(lexing::type_national_strings).map(lexing::plain_numbers)
+}
+
+/// Returns the tokens of a stored definition, which an earlier release may have written.
+pub(crate) fn stored_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, ParseError> {
+    lenient_tokens(sql).map(array_types::without_ignored_keywords)
 }
 
 /// Returns the tokens as earlier releases read them: `N'text'` has no type.

@@ -176,6 +176,7 @@ fn stored_view_of_an_earlier_release_keeps_its_meaning() {
     for (stored, meaning) in [
         ("SELECT * FROM a JOIN b", "SELECT * FROM a JOIN b ON true"),
         ("SELECT (SELECT 1 FROM a JOIN b)", "SELECT (SELECT 1 FROM a JOIN b ON true)"),
+        ("SELECT CAST(CAST(a AS INT ARRAY) AS s.array)", "SELECT CAST(CAST(a AS INT) AS s.array)"),
         ("SELECT TRY_CAST(a AS INT), X'10' FROM t", "SELECT CAST(a AS INT), X'10' FROM t"),
         ("SELECT 'a\\' AS x, E'b\\'c' AS y", "SELECT 'a\\' AS x, E'b''c' AS y"),
     ] {

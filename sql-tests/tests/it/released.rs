@@ -418,6 +418,26 @@ fn released_domain_named_money_keeps_its_meaning() -> Result<()> {
 }
 
 #[test]
+fn released_definitions_keep_their_types() -> Result<()> {
+    let format = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(WITH_PRIVILEGES);
+    let directory = TempDir::new()?;
+    unpack(&format.join("changed_types.tar.gz"), &directory.path().join("data"))?;
+    let server = CortexServer::open(directory, 1)?;
+    let mut client = server.connect()?;
+    client.simple("REFRESH MATERIALIZED VIEW kept")?;
+    for (sql, expected) in [
+        ("SELECT *, pg_typeof(a) FROM casts, lengths", "1|{1,2}|5|text"),
+        ("SELECT a, lsn ~ '^[0-9A-F]+/[0-9A-F]+$' FROM kept", "{1,2}|t"),
+        ("SELECT 'good'::word", "good"),
+    ] {
+        assert_eq!(first_row(&mut client, sql)?, expected);
+    }
+    client.simple("SET ROLE app")?;
+    assert_eq!(first_row(&mut client, "SELECT count(*) FROM t")?, "1");
+    Ok(())
+}
+
+#[test]
 fn released_dump_restores_views_as_they_were_written() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut client = server.connect()?;

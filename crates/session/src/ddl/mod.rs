@@ -451,11 +451,18 @@ async fn fill_table(
     bound.shape.take_if(|it| !it.has_search());
     let parameters: Arc<[_]> =
         binder.routines.read.iter().map(|slot| values[*slot].clone()).collect();
-    let row = bound.columns.iter().enumerate();
-    let row = row.map(|(position, column)| ScalarExpr::Column { position, ty: column.ty });
+    // An earlier release may have created a materialized view when its query had other types.
+    let row = bound.columns.iter().zip(&table.descriptor.columns).enumerate();
+    let row = Vec::from_iter(row.map(|(position, (column, stored))| {
+        let value = ScalarExpr::Column { position, ty: column.ty };
+        match column.ty.ty == stored.ty.ty {
+            true => value,
+            false => ScalarExpr::Cast { arg: Box::new(value), to: stored.ty, explicit: false },
+        }
+    }));
     let insert = BoundInsert {
         table,
-        source: InsertSource::Query { row: row.collect(), query: Box::new(bound) },
+        source: InsertSource::Query { row, query: Box::new(bound) },
         on_conflict: BoundConflict::Fail,
         conflict_values: None,
         conflict_checks: None,

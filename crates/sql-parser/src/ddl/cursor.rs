@@ -332,7 +332,13 @@ impl<'p, 'd> Cursor<'p, 'd> {
     }
 
     fn finish_expr(&mut self, start: Location, mut expr: Expr) -> Parsed<SourceExpr> {
-        let sql = self.source_without_databases(start, &mut expr);
+        // In stored text, `CAST(x AS int ARRAY)` has the meaning that 0.3 gave it.
+        let may_change = |sql: &mut String| {
+            let sql = sql.to_ascii_lowercase();
+            sql.contains("cast") && sql.contains("array")
+        };
+        let mut sql = self.source_without_databases(start, &mut expr);
+        sql.take_if(may_change);
         Ok(SourceExpr { sql: sql.unwrap_or_else(|| print_expr(&expr)), expr })
     }
 

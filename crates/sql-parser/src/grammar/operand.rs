@@ -22,7 +22,7 @@ use super::{
     query::{is_query, query},
     syntax, unexpected,
 };
-use crate::{CortexDialect, dialect::MEMBERSHIP};
+use crate::{CortexDialect, array_types::use_brackets, dialect::MEMBERSHIP};
 
 /// Terms of AND or OR that nest to the left. Longer chains become balanced trees.
 pub(crate) const LEFT_DEEP_TERMS_MAX: usize = 16;
@@ -129,7 +129,11 @@ fn named(parser: &mut Parser) -> Parsing<Expr> {
 fn special_call(parser: &mut Parser, keyword: Keyword, name: Ident) -> Parsing<Expr> {
     match keyword {
         Keyword::CAST | Keyword::TRY_CAST | Keyword::SAFE_CAST => {
-            parser.parse_cast_expr(CastKind::Cast)
+            let mut cast = parser.parse_cast_expr(CastKind::Cast)?;
+            if let Expr::Cast { data_type, .. } = &mut cast {
+                use_brackets(data_type);
+            }
+            Ok(cast)
         }
         Keyword::EXTRACT => parser.parse_extract_expr(),
         Keyword::CEIL | Keyword::FLOOR => parser.parse_ceil_floor_expr(keyword == Keyword::CEIL),
