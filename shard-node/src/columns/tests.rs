@@ -428,21 +428,27 @@ async fn scans_match_the_rows_under_concurrent_writes() {
     let directory = tempfile::tempdir().expect("a directory");
     let shard = open(directory.path(), 1 << 30);
     let t = Arc::new(t());
+    let n_written = Arc::new(AtomicU64::new(0));
     let writer = tokio::spawn({
-        let (shard, t) = (shard.clone(), t.clone());
+        let (shard, t, n_written) = (shard.clone(), t.clone(), n_written.clone());
         async move {
             let mut rng = StdRng::seed_from_u64(1);
             for _ in 0..3000 {
                 random_write(&shard, &t, &mut rng).await;
+                n_written.fetch_add(1, Ordering::Relaxed);
             }
         }
     });
     let scans = (0..2).map(|seed| {
-        let (shard, t) = (shard.clone(), t.clone());
+        let (shard, t, n_written) = (shard.clone(), t.clone(), n_written.clone());
         std::thread::spawn(move || {
             let mut rng = StdRng::seed_from_u64(seed);
             let mut copied = 0;
-            for _ in 0..300 {
+            for n_scans in 0..300 {
+                // Scans of the empty table are so fast that all could end before the first write.
+                while n_written.load(Ordering::Relaxed) < 10 * n_scans {
+                    std::thread::sleep(Duration::from_millis(1));
+                }
                 let view = shard.view(&context(0, None)).expect("a view");
                 let spec = random_spec(&t, &mut rng);
                 copied += Running::begin(&shard, &view, &spec).map_or(0, Running::finish);
