@@ -205,11 +205,11 @@ impl Ddl<'_> {
         check_label(to)?;
         let sql_type = ty.sql_type();
         let values = enum_values(&mut ty)?;
+        let at = position_of(values, from)?;
         if values.iter().any(|value| label(value) == to) {
             let message = format!("enum label \"{to}\" already exists");
             return Err(PlanError::new(PlanErrorKind::DuplicateObject, message));
         }
-        let at = position_of(values, from)?;
         let new = at_place(place(&values[at]), to);
         let old = std::mem::replace(&mut values[at], new.clone());
         self.catalog.put_type(ty);
