@@ -65,6 +65,19 @@ impl Turn {
     }
 }
 
+/// Returns the rekey for which `shard` would reject a read of `table`.
+async fn newest_rekey(
+    shard: &dyn ShardClient,
+    table: Arc<TableDescriptor>,
+    check: RekeyCheck,
+) -> Option<Ticket> {
+    let context = RequestContext { rekey_check: Some(check), ..RequestContext::default() };
+    match shard.get(GetRequest { context, table, keys: Vec::new() }).await {
+        Err(ShardError::Rekeyed { ticket }) => Some(ticket),
+        _ => None,
+    }
+}
+
 impl Cluster {
     #[doc(hidden)]
     #[inline]
@@ -100,11 +113,21 @@ impl Cluster {
         table: Arc<TableDescriptor>,
     ) {
         let check = RekeyCheck { horizon: self.rekey_horizon(), covers_all_tables: true };
-        let context = RequestContext { rekey_check: Some(check), ..RequestContext::default() };
-        let answer = shard.get(GetRequest { context, table, keys: Vec::new() }).await;
-        if let Err(ShardError::Rekeyed { ticket }) = answer {
+        if let Some(ticket) = newest_rekey(shard, table, check).await {
             self.pause_rekeys(ticket, Duration::ZERO).await;
         }
+    }
+
+    /// Returns true if a shard that answers has committed a rekey of `table` from `horizon` on.
+    #[doc(hidden)]
+    pub async fn has_rekey_since(&self, table: &Arc<TableDescriptor>, horizon: Ticket) -> bool {
+        let check = RekeyCheck { horizon, covers_all_tables: false };
+        for shard in table.shards().into_iter().filter_map(|it| self.shards.client(it).ok()) {
+            if newest_rekey(&*shard, table.clone(), check).await.is_some() {
+                return true;
+            }
+        }
+        false
     }
 
     async fn take_turn(

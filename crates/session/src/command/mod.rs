@@ -29,7 +29,7 @@ use self::{
 use super::{
     plans::{access::Access, plan::Plan},
     read::locking::RECHECKS_MAX,
-    retry::rekey::RekeyRetries,
+    retry::rekey::{ChangedRows, RekeyRetries},
     routines::{served::CallQueue, triggers::with_triggers},
     session::Session,
     transaction::{
@@ -224,7 +224,7 @@ pub(crate) fn run_command<'a>(
 ) -> BoxFuture<'a, Result<Execution, PgError>> {
     Box::pin(async move {
         session.routines.code = access.code;
-        let mut attempt = 0;
+        let (mut attempt, mut changes) = (0, ChangedRows::default());
         while attempt < RETRIES_MAX {
             // A plain statement becomes a command only to be pinned.
             let Some(command) =
@@ -252,6 +252,7 @@ pub(crate) fn run_command<'a>(
                 Err(_) if is_outdated => {
                     checkpoint.restore(session).await?;
                     rekeys.after_change(session)?;
+                    changes.count(session, &command.tables).await?;
                 }
                 Err(error) if error.is_stale => {
                     checkpoint.restore(session).await?;

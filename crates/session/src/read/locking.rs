@@ -41,6 +41,7 @@ use super::{
 use crate::{
     command::Checkpoint,
     plans::plan::QueryPlan,
+    retry::rekey::ChangedRows,
     routines::served::ServedQuery,
     session::Session,
     write::{RETRIES_MAX, concurrent_update},
@@ -164,7 +165,7 @@ async fn read_rows(
     let (plan, tables) = recording_all(query.bound.plan.clone()).map_err(query_error)?;
     let query = query.with_plan(plan);
     let outer = if query.skips_inside() { &query.bound.locking[..] } else { &[] };
-    let mut n_retries = 0;
+    let (mut n_retries, mut changes) = (0, ChangedRows::default());
     while n_retries < RETRIES_MAX {
         let checkpoint = Checkpoint::new(session)?;
         let found = collect(read_once(session, &query, statement).await?, LOCKED_ROWS_MAX).await?;
@@ -182,12 +183,24 @@ async fn read_rows(
         if query.has_effects() {
             checkpoint.restore(session).await?;
         }
-        if is_changed && is_fetch(session) {
-            session.command.renew_snapshot();
+        if is_changed {
+            prepare_retry(session, &query, &mut changes).await?;
+            n_retries += 1;
         }
-        n_retries += usize::from(is_changed);
     }
     Err(concurrent_update())
+}
+
+/// Prepares another run of a query after one of its rows has changed.
+async fn prepare_retry(
+    session: &mut Session,
+    query: &QueryPlan,
+    changes: &mut ChangedRows,
+) -> Result<(), PgError> {
+    if is_fetch(session) {
+        session.command.renew_snapshot();
+    }
+    changes.count(session, query.tables_read()).await
 }
 
 /// Runs the query on a new snapshot.
@@ -223,7 +236,7 @@ async fn read_and_lock(
         return shown(query, locked, offset);
     }
     let ahead = if query.has_effects() || query.skips_inside() { 0 } else { ROWS_AHEAD };
-    let mut n_asked = n_wanted.saturating_add(ahead);
+    let (mut n_asked, mut changes) = (n_wanted.saturating_add(ahead), ChangedRows::default());
     for attempt in 0..RETRIES_MAX {
         let first = counted.as_ref().map(|it| it.first(n_asked)).transpose()?;
         let first = first.map(|plan| query.with_plan(plan));
@@ -231,9 +244,7 @@ async fn read_and_lock(
         let found = collect(found, LOCKED_ROWS_MAX).await?;
         let locked = lock_first(session, query, &found, n_wanted, attempt < RECHECKS_MAX).await?;
         let Some(locked) = locked else {
-            if is_fetch(session) {
-                session.command.renew_snapshot();
-            }
+            prepare_retry(session, query, &mut changes).await?;
             continue;
         };
         if n_rows(&locked) == n_wanted || n_rows(&found) < n_asked {

@@ -1,10 +1,10 @@
 //! Retries a read that has met the commit of a shard key change (docs/adr/0052).
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use cortex_cluster::{clock::now_micros, rekeys::Turn};
 use cortex_errors::PgError;
-use cortex_shard_api::rekeys::Ticket;
+use cortex_shard_api::{Oid, rekeys::Ticket};
 use tokio::time::Instant;
 
 use crate::{
@@ -123,6 +123,41 @@ impl RekeyRetries {
         let first = self.begun.map_or(now, |it| it.0);
         (self.n_retries, self.begun) = (self.n_retries + 1, Some((first, now)));
         self.n_retries <= if now - first < PATIENCE { RETRIES_MAX } else { PATIENT_RETRIES }
+    }
+}
+
+/// The attempts of a statement whose rows have changed before it locked them.
+///
+/// An attempt keeps its locks, so each gets further than the last. That is false for a row that
+/// changes its shard key, and no read needs to meet those commits.
+#[derive(Default)]
+pub(crate) struct ChangedRows {
+    n_retries: usize,
+    /// The time at which the first retry began, and the horizon of the latest.
+    begun: Option<(Instant, Ticket)>,
+}
+
+impl ChangedRows {
+    /// Prepares another attempt. Fails if rows of `tables` have kept moving for too long.
+    pub async fn count(
+        &mut self,
+        session: &mut Session,
+        tables: &BTreeSet<Oid>,
+    ) -> Result<(), PgError> {
+        let cluster = session.gateway.store.cluster().clone();
+        let (first, horizon) = self.begun.unwrap_or((Instant::now(), Ticket(0)));
+        (self.n_retries, self.begun) = (self.n_retries + 1, Some((first, cluster.rekey_horizon())));
+        if self.n_retries <= PATIENT_RETRIES || first.elapsed() < PATIENCE {
+            return Ok(());
+        }
+        let catalog = session.catalog();
+        for table in tables.iter().filter_map(|it| catalog.tables.get(it)) {
+            let can_move = !table.descriptor.shard_key().is_empty();
+            if can_move && Box::pin(cluster.has_rekey_since(&table.descriptor, horizon)).await {
+                return Err(concurrent_update());
+            }
+        }
+        Ok(())
     }
 }
 

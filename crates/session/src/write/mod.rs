@@ -94,6 +94,7 @@ use self::{
 use super::{
     catalog::transaction::RowChange,
     plans::plan::WritePlan,
+    retry::rekey::ChangedRows,
     session::{Session, shared::Gateway},
     transaction::{Transaction, constraints::deferred},
 };
@@ -278,14 +279,15 @@ async fn attempts(
             Attempt::Retry => Err(command.retry()),
         };
     }
-    let n_notifications = run.outbox.len();
+    let (n_notifications, mut changes) = (run.outbox.len(), ChangedRows::default());
     for _ in 0..RETRIES_MAX {
         run.outbox.truncate(n_notifications);
         let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
         match checked_attempt(session, plan, run).await {
             Ok(Attempt::Done(written)) => return Ok(written),
             Ok(Attempt::Retry) => {
-                undo_from(&session.gateway, session.transaction.as_mut(), start).await?
+                undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
+                changes.count(session, &[plan.bound.table().descriptor.oid].into()).await?;
             }
             Err(error) if error.is_stale => {
                 undo_from(&session.gateway, session.transaction.as_mut(), start).await?;

@@ -176,15 +176,18 @@ fn slow_statement_needs_few_attempts_beside_shard_key_changes() -> Result<()> {
 
 #[test]
 fn slow_write_of_a_row_that_never_rests_fails_with_40001() -> Result<()> {
-    let (_cluster, [mut mover, mut other, _]) = start()?;
-    // An attempt could lock a row that returns to a tenant, and the next one would succeed.
-    mover.simple("UPDATE parents SET tenant = 10 WHERE id = 1")?;
-    beside_mover(&mut mover, [&mut other], |client| {
-        client.simple("SET statement_timeout = '2min'")?;
-        let sql = "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(3)))";
-        let found = code(client, sql);
-        ensure!(found == "40001", "{found:?}");
-        Ok(())
+    // With the longer interval, few attempts meet a commit in progress.
+    [MOVE_INTERVAL, Duration::from_secs(1)].into_iter().try_for_each(|interval| {
+        let (_cluster, [mut mover, mut other, _]) = start()?;
+        // An attempt could lock a row that returns to a tenant, and the next one would succeed.
+        mover.simple("UPDATE parents SET tenant = 10 WHERE id = 1")?;
+        beside_paced_mover(&mut mover, [&mut other], || interval, |client| {
+            client.simple("SET statement_timeout = '2min'")?;
+            let sql = "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(4)))";
+            let found = code(client, sql);
+            ensure!(found == "40001", "{interval:?}: {found:?}");
+            Ok(())
+        })
     })
 }
 
