@@ -282,6 +282,17 @@ impl Catalog {
             && is_equal([&before.routines, &self.routines], oid, |it| it.grants = none())
     }
 
+    /// Returns true if a table differs from `before` only in which constraints are valid.
+    #[doc(hidden)]
+    pub fn changes_only_validity(&self, before: &Catalog, oid: Oid) -> bool {
+        let versions = before.tables.get(&oid).zip(self.tables.get(&oid));
+        versions.is_some_and(|(old, new)| old.not_valid != new.not_valid)
+            && is_equal([&before.tables, &self.tables], oid, |it| {
+                it.not_valid.clear();
+                Arc::make_mut(&mut it.descriptor).version = 0;
+            })
+    }
+
     /// Replaces the privileges of an object.
     pub fn set_grants(&mut self, oid: Oid, grants: Grants) {
         if let Some(it) = self.tables.get_mut(&oid) {

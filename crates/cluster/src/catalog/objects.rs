@@ -128,8 +128,8 @@ pub(crate) fn replication_slot(slot: &str) -> AdvisoryLock {
 /// The classes of the objects that have a `privileges` lock.
 const GRANTABLE: [Oid; 4] = [class::RELATION, class::SCHEMA, class::TYPE, class::PROC];
 
-/// Returns the lock that orders GRANT and REVOKE on an object. These commands only share the
-/// object's own lock, because a role could otherwise delay its revocation by using the object.
+/// Returns the lock that orders GRANT, REVOKE and VALIDATE CONSTRAINT on an object. These commands
+/// only share the object's own lock, because a role could otherwise delay them by using the object.
 /// The shared lock excludes all other changes, and the GRANT of a 0.3 gateway.
 ///
 /// The lock sorts first, so that a waiting GRANT does not yet share the object.
@@ -272,6 +272,10 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
         let added = members.filter(|member| known.iter().all(|it| it.oid != member.oid));
         locks.publications.extend(added.map(|it| it.publication));
         locks.routines.extend(new.into_iter().flat_map(|it| &it.triggers).map(|it| it.function));
+        let oid = new.map(|it| it.descriptor.oid);
+        if let Some(oid) = oid.filter(|it| after.changes_only_validity(before, *it)) {
+            locks.admit_readers(oid);
+        }
         // Serialize the creation of a default group, so that later tables join it.
         let group = new.and_then(|table| table.descriptor.group());
         let fresh = group.filter(|group| !before.groups.contains_key(group));
@@ -326,7 +330,7 @@ pub fn locks_of(before: &Catalog, after: &Catalog) -> BTreeSet<AdvisoryLock> {
     {
         locks.owners.extend(after.roles_of(&changed));
         if after.changes_only_grants(before, changed.oid) {
-            locks.weaken_for_grants(changed.oid);
+            locks.admit_readers(changed.oid);
         }
     }
     for (_, role) in changed(&before.roles, &after.roles) {
@@ -369,7 +373,8 @@ impl Locks {
         }
     }
 
-    fn weaken_for_grants(&mut self, oid: Oid) {
+    /// Shares the lock on an object whose change does not concern its readers; see `privileges`.
+    fn admit_readers(&mut self, oid: Oid) {
         for exclusive in covering(privileges(oid)) {
             if self.own.remove(&exclusive) {
                 self.own.extend([privileges(oid), AdvisoryLock { is_shared: true, ..exclusive }]);

@@ -136,6 +136,29 @@ fn a_table_is_not_dropped_under_a_transaction_that_reads_it() -> Result<()> {
     })
 }
 
+#[test]
+fn validation_does_not_wait_for_a_reader_on_another_gateway() -> Result<()> {
+    let queries = runtime()?;
+    runtime()?.block_on(async {
+        let backend = Backend::new(2).await?;
+        let reads = Running::start(&backend, &queries).await?;
+        let changes = Running::start(&backend, &queries).await?;
+        tokio::time::sleep(MOMENT).await;
+        let (reader, changer) = (reads.client().await?, changes.client().await?);
+        run(&reader, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)").await?;
+        run(&reader, "ALTER TABLE t ADD CONSTRAINT positive CHECK (id > 0) NOT VALID").await?;
+        run(&reader, "BEGIN; SELECT count(*) FROM t").await?;
+        let is_locked = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 't'::regclass";
+        await_value(&changer, is_locked, "t").await?;
+        run(&changer, "SET lock_timeout = '10s'").await?;
+        run(&changer, "ALTER TABLE t VALIDATE CONSTRAINT positive").await?;
+        run(&reader, "INSERT INTO t VALUES (3); COMMIT").await?;
+        let is_valid = "SELECT convalidated FROM pg_constraint WHERE conname = 'positive'";
+        ensure!(value(&reader, is_valid).await? == "t");
+        Ok(())
+    })
+}
+
 async fn drops_under_a_reader(reads: &Running, changes: &Running) -> Result<()> {
     let (a, b, c) = (reads.client().await?, changes.client().await?, reads.client().await?);
     run(&a, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)").await?;
