@@ -123,6 +123,8 @@ mod storage_names;
 
 mod user_types;
 
+mod value_domain;
+
 pub mod format;
 
 #[doc(hidden)]
@@ -148,6 +150,7 @@ pub use ids::IdSource;
 pub use output_column::OutputColumn;
 pub use properties::{ConstraintProperties, IndexProperties, is_of_domain};
 pub use user_types::{Domain, DomainCheck, DomainLevel, TypeDefinition, UserType};
+pub use value_domain::ValueDomain;
 
 /// The protocol version that added nested domains, arrays of domains, NOT VALID on domains,
 /// NO INHERIT, NULLS NOT DISTINCT, MATCH FULL and column lists of referential actions.
@@ -445,6 +448,10 @@ pub struct View {
     /// Collations by column, as in `ColumnExtra`; empty if no column has one.
     #[serde(default)]
     pub collations: Vec<Option<Collation>>,
+    /// The domain of each column; empty if a release before 0.4 has stored the view.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub domains: Vec<ValueDomain>,
     /// Relations it reads.
     pub depends_on: Vec<Oid>,
     /// The objects that the query resolved to. `None` if the view was stored before protocol

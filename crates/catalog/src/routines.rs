@@ -295,8 +295,13 @@ impl Routine {
                 program
             }
         };
-        program.is_polymorphic = self.parameters.iter().any(|it| it.ty.is_polymorphic());
+        program.is_polymorphic = self.is_polymorphic();
         Ok(program)
+    }
+
+    #[doc(hidden)]
+    pub fn is_polymorphic(&self) -> bool {
+        self.parameters.iter().any(|it| it.ty.is_polymorphic())
     }
 }
 

@@ -261,6 +261,11 @@ pub struct BoundQuery {
     pub columns: Vec<(String, TypeMod)>,
     /// The collation of each column.
     pub collated: Vec<Collated>,
+    #[doc(hidden)]
+    pub domains: Vec<cortex_catalog::ValueDomain>,
+    /// See `RoutineState::doubtful_calls`.
+    #[doc(hidden)]
+    pub doubtful_calls: Vec<cortex_query_planner::bind::routines::DoubtfulCall>,
     pub relations: Vec<Oid>,
     /// All objects that the query resolved to.
     pub uses: Vec<cortex_query_planner::catalog::dependencies::Object>,

@@ -16,7 +16,7 @@ impl Ddl<'_> {
         oid: Oid,
         definition: &AsQuery,
     ) -> Result<(), PlanError> {
-        let bound = self.env.binder.query(&self.namespace(), &definition.query)?;
+        let bound = self.bind_view_query(&definition.query)?;
         let table = self.table_by_oid(oid)?;
         let columns = table.descriptor.live_columns();
         self.catalog.put_view(View {
@@ -28,6 +28,7 @@ impl Ddl<'_> {
             columns: columns.map(|(_, column)| (column.name.clone(), column.ty)).collect(),
             // The collations are stored with the table.
             collations: Vec::new(),
+            domains: bound.domains,
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             is_populated: definition.with_data,

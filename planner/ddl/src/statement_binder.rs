@@ -124,7 +124,7 @@ impl DdlBinder for PrincipalBinder<'_> {
         binder.describes_only = true;
         let is_restore = is_restore_path(&namespace.search_path);
         binder.is_stored_query = is_restore;
-        let bound = binder.bind_query(query)?;
+        let (bound, domains) = binder.bind_query_with_domains(query)?;
         if !binder.parameters.is_empty() {
             return Err(PlanError::new(
                 cortex_query_planner::PlanErrorKind::UndefinedParameter,
@@ -139,9 +139,16 @@ impl DdlBinder for PrincipalBinder<'_> {
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
         let change = Change::creating(namespace, self.settings);
         let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(&query)?;
-        let has_unresolved_names = unresolved.is_some();
-        let collated = bound.collated;
-        let bound = BoundQuery { columns, collated, relations, uses, sql, has_unresolved_names };
+        let bound = BoundQuery {
+            columns,
+            collated: bound.collated,
+            domains,
+            doubtful_calls: binder.routines.doubtful_calls,
+            relations,
+            uses,
+            sql,
+            has_unresolved_names: unresolved.is_some(),
+        };
         unresolved.filter(|_| !is_restore).map_or(Ok(bound), Err)
     }
 }

@@ -105,6 +105,8 @@ impl DdlBinder for TestBinder {
         Ok(BoundQuery {
             columns: Vec::new(),
             collated: Vec::new(),
+            domains: Vec::new(),
+            doubtful_calls: Vec::new(),
             relations: Vec::new(),
             uses: Vec::new(),
             sql: query.to_string(),

@@ -24,7 +24,7 @@ impl Ddl<'_> {
     pub(crate) fn create_view(&mut self, command: &CreateView) -> Result<(), PlanError> {
         let schema = self.creation_schema(&command.name)?;
         let name = &command.name.name;
-        let bound = self.env.binder.query(&self.namespace(), &command.query)?;
+        let bound = self.bind_view_query(&command.query)?;
         if command.columns.len() > bound.columns.len() {
             return Err(PlanError::new(
                 PlanErrorKind::Syntax,
@@ -86,6 +86,7 @@ impl Ddl<'_> {
             sql: bound.sql,
             columns,
             collations,
+            domains: bound.domains,
             depends_on: bound.relations,
             uses: self.recorded(bound.uses).filter(|_| !bound.has_unresolved_names),
             grants,
@@ -97,6 +98,21 @@ impl Ddl<'_> {
             oid,
             command.options.iter().map(|(name, value)| (&**name, Some(&**value))).chain(level),
         )
+    }
+
+    /// Binds the query of a new view, and reports its warnings.
+    pub(crate) fn bind_view_query(
+        &mut self,
+        query: &sqlparser::ast::Query,
+    ) -> Result<crate::BoundQuery, PlanError> {
+        let bound = self.env.binder.query(&self.namespace(), query)?;
+        self.notices.extend(bound.doubtful_calls.iter().map(|call| crate::DdlNotice {
+            code: "01000",
+            message: call.message(),
+            detail: None,
+            hint: Some(call.hint()),
+        }));
+        Ok(bound)
     }
 
     /// Sets the options of a view. `None` resets an option.

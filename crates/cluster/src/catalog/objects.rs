@@ -455,6 +455,7 @@ mod tests {
             sql: "SELECT 1".to_owned(),
             columns: Vec::new(),
             collations: Vec::new(),
+            domains: Vec::new(),
             depends_on: depends_on.iter().map(|oid| Oid(*oid)).collect(),
             uses: None,
             is_populated: false,

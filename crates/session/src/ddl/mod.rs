@@ -305,7 +305,7 @@ fn with_query_columns(
         ColumnDefinition {
             collation,
             // The table of a materialized view must not block changes of the domain.
-            domain: domains[position].filter(|_| !table.materialized),
+            domain: domains[position].oid().filter(|_| !table.materialized),
             ..ColumnDefinition::plain(name, ty)
         }
     });

@@ -5,8 +5,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use cortex_errors::PgError;
-use cortex_planner::{bind::security::Requirements, catalog::Catalog};
+use cortex_errors::{PgError, SqlState};
+use cortex_planner::{
+    bind::{Binder, routines::DoubtfulCall, security::Requirements},
+    catalog::Catalog,
+};
+use cortex_session_api::statement::Notice;
 use cortex_shard_api::{Oid, TypeMod};
 
 use crate::session::environment::Environment;
@@ -16,6 +20,7 @@ use crate::session::environment::Environment;
 pub(crate) struct Access {
     requirements: Arc<Requirements>,
     denial: Option<PgError>,
+    doubtful_calls: Vec<DoubtfulCall>,
     pub code: crate::routines::UserCode,
     /// Set if the statement runs as a command.
     pub command: Option<Arc<crate::command::CommandPlan>>,
@@ -51,16 +56,28 @@ impl DeclaredParameters {
 }
 
 impl Access {
-    pub fn new(requirements: Requirements, catalog: &Catalog) -> Access {
+    pub fn new(binder: &mut Binder<'_>) -> Access {
+        let requirements = binder.take_requirements();
         Access {
-            denial: requirements.check(catalog).err().map(PgError::from),
+            denial: requirements.check(&binder.namespace.catalog).err().map(PgError::from),
+            doubtful_calls: std::mem::take(&mut binder.routines.doubtful_calls),
             requirements: Arc::new(requirements),
             ..Access::default()
         }
     }
 
-    /// Fails with 42501 if the statement may not run now.
+    /// Returns true if `check` fails or warns.
+    pub fn has_findings(&self) -> bool {
+        self.denial.is_some() || !self.doubtful_calls.is_empty()
+    }
+
+    /// Fails with 42501 if the statement may not run now. Also queues the warnings of its binder.
     pub fn check(&self, env: &Environment<'_>) -> Result<(), PgError> {
+        for call in &self.doubtful_calls {
+            let (code, message, hint) = (SqlState::WARNING.0, call.message(), Some(call.hint()));
+            let warning = Notice { severity: "WARNING", code, message, detail: None, hint };
+            env.functions.keep_new_notice(warning);
+        }
         let outdated = env.reads.snapshot().map(|it| (it, env.catalog()));
         let Some((snapshot, catalog)) = outdated.filter(|it| it.1.newest.is_some()) else {
             return self.denial.clone().map_or(Ok(()), Err);

@@ -278,7 +278,7 @@ pub(crate) fn bound_by(
     plan: Plan,
     variables: Option<Arc<Variables>>,
 ) -> Result<Bound, PgError> {
-    let mut access = Access::new(binder.take_requirements(), &binder.namespace.catalog);
+    let mut access = Access::new(&mut binder);
     let state = &binder.routines;
     let (rows, domains) = (state.row_parameters.clone(), state.parameter_domains.clone());
     access.declared = DeclaredParameters { rows, domains };

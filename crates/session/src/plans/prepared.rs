@@ -202,6 +202,29 @@ fn bind_arguments(
     Ok(values)
 }
 
+/// Checks the values of the parameters that are declared with a domain.
+pub(crate) async fn check_domains(
+    session: &mut Session,
+    plan: &PreparedPlan,
+    values: &[Datum],
+) -> Result<(), PgError> {
+    let (namespace, eval) = (session.namespace(), session.eval_context());
+    for (&index, &domain) in &plan.access.declared.domains {
+        let (Some(ty), Some(value)) = (plan.parameters.get(index), values.get(index)) else {
+            continue;
+        };
+        // A value of a named row type is still text.
+        if plan.access.declared.rows.contains_key(&index) {
+            continue;
+        }
+        let principal = session.settings.principal();
+        let check = Binder::for_principal(principal, &namespace, &eval.settings, "".into(), vec![])
+            .bind_domain_check(TypeMod::plain(*ty), domain)?;
+        evaluate_all(session, &[check], &[], std::slice::from_ref(value), &eval).await?;
+    }
+    Ok(())
+}
+
 pub(crate) fn run_deallocate(names: &Names, name: Option<&str>) -> Result<Execution, PgError> {
     match name {
         None => {

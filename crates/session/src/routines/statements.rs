@@ -104,13 +104,10 @@ impl Frame {
             .ok()?
             .filter(|it| !scalar::waits(&it.0))?;
         read_variables(&mut expr, &binder.routines.read);
-        let requirements = binder.take_requirements();
+        let access = Access::new(&mut binder);
         let changes_setting = sql.text.to_ascii_lowercase().contains("set_config");
-        let form = match binder.routines.has_calls
-            || changes_setting
-            || requirements.check(&namespace.catalog).is_err()
-        {
-            true => Form::Calling(expr, ty, Access::new(requirements, &namespace.catalog)),
+        let form = match binder.routines.has_calls || changes_setting || access.has_findings() {
+            true => Form::Calling(expr, ty, access),
             false => Form::Computed(Compiled::new(&expr), ty),
         };
         Some((form, binder.routines.read))

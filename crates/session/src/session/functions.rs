@@ -189,6 +189,14 @@ impl SessionHandle {
         self.state().notices.push(notice);
     }
 
+    /// Like `keep_notice`, unless the same message is already queued.
+    pub(crate) fn keep_new_notice(&self, notice: Notice) {
+        let notices = &mut self.state().notices;
+        if notices.iter().all(|it| it.message != notice.message) {
+            notices.push(notice);
+        }
+    }
+
     pub fn take_notices(&self) -> Vec<Notice> {
         std::mem::take(&mut self.state().notices)
     }

@@ -19,7 +19,7 @@ use super::{
     names::{Clause, Scope, fold_ident},
     records::{Constructor, passed_modifier},
     repeated::Repeated,
-    routines::call::Callee,
+    routines::call::{BoundArguments, Callee},
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
     within_group::{check_direct_level, is_hypothetical},
     write::change::MERGE_ACTION,
@@ -44,6 +44,7 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<TypedExpr, PlanError> {
+        let mut known = BoundArguments::default();
         if let FunctionArguments::List(list) = &function.args {
             if let Some(assigned) = self.bind_assigned_part(function, scope, clause)? {
                 return Ok(assigned);
@@ -55,12 +56,11 @@ impl Binder<'_> {
                 && function.filter.is_none()
                 && list.clauses.is_empty()
                 && list.duplicate_treatment.is_none()
-                && let Some(callee) =
-                    self.choose_callee(&function.name, &list.args, scope, clause)?
             {
-                return match callee {
-                    Callee::Routine(chosen) => self.call_routine(chosen, clause),
-                    Callee::Cast(value) => Ok(value),
+                known = match self.choose_callee(&function.name, &list.args, scope, clause)? {
+                    Callee::Routine(chosen) => return self.call_routine(chosen, clause),
+                    Callee::Cast(value) => return Ok(value),
+                    Callee::BuiltIn(known) => known,
                 };
             }
         }
@@ -131,11 +131,12 @@ impl Binder<'_> {
                 if let Some(form) = normal_form(&name, index, arg) {
                     return Ok(form);
                 }
-                let bound = self.bind_expr(arg, scope, clause)?;
+                let bound =
+                    known.take(arg).map_or_else(|| self.bind_expr(arg, scope, clause), Ok)?;
                 self.json_argument(&name, bound)
             })
             .collect::<Result<Vec<_>, _>>()?;
-        let domain = self.result_domain(&name, &Vec::from_iter(&args));
+        let domain = self.result_domain(&name, &args);
         let call = match self.special_form(&name, args, position)? {
             // This cast distinguishes it from `now()` in a printed definition.
             Ok(now @ TypedExpr { kind: Kind::Call { .. }, .. })

@@ -2,64 +2,19 @@
 //!
 //! The type of a bound expression is always a base type, and `TypedExpr::domain` has the domain
 //! beside it. The domain chooses among overloads, and becomes the type of a column of CREATE TABLE
-//! AS. An array of a domain has the domain's OID plus one.
+//! AS.
 
+use std::borrow::Borrow;
+
+pub(crate) use cortex_catalog::ValueDomain;
+use cortex_catalog::ValueDomain::{Base, Of, Unknown};
 use cortex_shard_api::{
-    Oid, TypeMod,
+    TypeMod,
     value::row_type::{RowTypeId, RowTypes},
 };
 use sqlparser::ast::{Expr, Value};
 
-use super::{Binder, TypedExpr, typed::Kind};
-
-/// The domain that PostgreSQL would give a value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
-pub enum ValueDomain {
-    /// The value has its base type.
-    Base,
-    /// A domain, or an array of one.
-    Of(Oid),
-    /// The source of the value records only base types. Overloads that differ only in their domains
-    /// are then ambiguous, so a missing rule causes an error and no wrong call.
-    #[default]
-    Unknown,
-}
-
-use ValueDomain::{Base, Of, Unknown};
-
-impl From<Option<Oid>> for ValueDomain {
-    fn from(declared: Option<Oid>) -> ValueDomain {
-        declared.map_or(Base, Of)
-    }
-}
-
-impl ValueDomain {
-    pub(crate) fn oid(self) -> Option<Oid> {
-        if let Of(oid) = self { Some(oid) } else { None }
-    }
-
-    /// Returns the domain of an array of such values. An array of arrays has the type of its parts.
-    pub(crate) fn array(self, is_array: bool) -> ValueDomain {
-        match self {
-            // A domain over an array has no array type here.
-            Of(oid) if is_array && oid.0.is_multiple_of(2) => Unknown,
-            Of(oid) => Of(Oid(oid.0 | 1)),
-            other => other,
-        }
-    }
-
-    /// Returns the domain that all values have, or else the base type.
-    pub(crate) fn common(domains: impl IntoIterator<Item = ValueDomain>) -> ValueDomain {
-        let domains = Vec::from_iter(domains);
-        let mut known = domains.iter().copied().filter(|it| *it != Unknown);
-        match known.next() {
-            Some(first) if first == Base || known.any(|it| it != first) => Base,
-            Some(first) if !domains.contains(&Unknown) => first,
-            _ => Unknown,
-        }
-    }
-}
+use super::{Binder, TypedExpr, names::ScopeRelation, typed::Kind};
 
 impl TypedExpr {
     pub(crate) fn with_domain(self, domain: impl Into<ValueDomain>) -> TypedExpr {
@@ -108,29 +63,41 @@ impl Binder<'_> {
     /// Returns the domain of a field, or `None` if the row type has no name.
     pub(super) fn field_domain(&self, row: TypeMod, index: usize) -> Option<ValueDomain> {
         let (catalog, id) = (&self.namespace.catalog, RowTypeId::of(row)?);
-        Some(match id {
-            _ if catalog.types.is_empty() => Base,
-            RowTypeId::Relation(oid) if catalog.views.contains_key(&oid) => Unknown,
-            _ => catalog.row_fields(id)?.get(index)?.domain.into(),
-        })
+        if catalog.types.is_empty() {
+            return Some(Base);
+        }
+        let declared = || Some(catalog.row_fields(id)?.get(index)?.domain.into());
+        catalog.view_domain(id.owner(), index).or_else(declared)
+    }
+
+    /// Gives the columns of a view their domains. The table that stands for a view has none.
+    pub(crate) fn add_view_domains(&self, relation: &mut ScopeRelation) {
+        let catalog = &self.namespace.catalog;
+        for (position, column) in relation.columns.iter_mut().enumerate() {
+            let Some(domain) = relation.oid.and_then(|it| catalog.view_domain(it, position)) else {
+                return;
+            };
+            column.expr.domain = domain;
+        }
     }
 
     /// Returns the domain of the result of a built-in function or operator.
-    pub(crate) fn result_domain(&self, name: &str, args: &[&TypedExpr]) -> ValueDomain {
-        let Some(first) = args.first().filter(|_| args.iter().any(|it| it.domain != Base)) else {
+    pub(crate) fn result_domain(&self, name: &str, args: &[impl Borrow<TypedExpr>]) -> ValueDomain {
+        let args = || args.iter().map(Borrow::<TypedExpr>::borrow);
+        let Some(first) = args().next().filter(|_| args().any(|it| it.domain != Base)) else {
             return Base;
         };
         match name {
-            "coalesce" | "greatest" | "least" => common_domain(args.iter().copied()),
+            "coalesce" | "greatest" | "least" => common_domain(args()),
             "lag" | "lead" => {
-                let default = args.get(2).filter(|it| it.domain != Base || !it.is_null_literal());
-                common_domain([first].into_iter().chain(default).copied())
+                let default = args().nth(2).filter(|it| it.domain != Base || !it.is_null_literal());
+                common_domain([first].into_iter().chain(default))
             }
             "first_value" | "last_value" | "nth_value" | "any_value" => first.domain,
             "array_agg" | "array_fill" => first.array_domain(),
             "unnest" => self.element_domain(first.domain),
             // The other polymorphic functions that can return a domain take arrays.
-            _ if args.iter().any(|it| it.ty.ty.element().is_some()) => Unknown,
+            _ if args().any(|it| it.ty.ty.element().is_some()) => Unknown,
             _ => Base,
         }
     }
@@ -143,7 +110,7 @@ impl Binder<'_> {
             Kind::Window(it) => &it.args,
             _ => return call.with_domain(Unknown),
         };
-        let domain = self.result_domain(name, &Vec::from_iter(args));
+        let domain = self.result_domain(name, args);
         call.with_domain(domain)
     }
 }

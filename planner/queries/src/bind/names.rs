@@ -244,7 +244,7 @@ pub fn table_relation(
             let extra = table.columns.get(position);
             let declared = extra.and_then(|it| it.collation);
             let domain = match extra.and_then(|it| it.domain) {
-                // The stand-in for a view has only base types.
+                // The stand-in for a view has only base types; see `add_view_domains`.
                 None if is_view => ValueDomain::Unknown,
                 domain => domain.into(),
             };

@@ -156,12 +156,7 @@ impl<'a> Change<'a> {
         Ok(SpelledOut { sql: print_expr(&expr), ..spelled })
     }
 
-    /// Rewrites a check of a domain whose values have type `base`.
-    pub fn domain_check(&self, sql: &str, base: TypeMod) -> Result<String, PlanError> {
-        self.domain_check_over(sql, base, None)
-    }
-
-    /// Like `domain_check`, for a domain that may be defined over another.
+    /// Rewrites a check of a domain whose values have type `base`, and the domain `over`.
     #[doc(hidden)]
     pub fn domain_check_over(
         &self,

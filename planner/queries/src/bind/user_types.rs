@@ -32,10 +32,9 @@ impl Binder<'_> {
         if built_in.as_ref().is_ok_and(|it| !it.0.ty.yields_to_users()) {
             return built_in;
         }
-        let (name, is_array) = match (element_type(ty).unwrap_or(ty), element_type(ty)) {
-            (DataType::Custom(name, modifiers), element) if modifiers.is_empty() => {
-                (name, element.is_some())
-            }
+        let element = element_type(ty);
+        let (name, is_array) = match element.unwrap_or(ty) {
+            DataType::Custom(name, modifiers) if modifiers.is_empty() => (name, element.is_some()),
             _ => return built_in,
         };
         let (schema, name) = split_name(name)?;

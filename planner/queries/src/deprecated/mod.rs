@@ -4,7 +4,7 @@ pub mod fast_scan;
 
 use std::sync::Arc;
 
-use cortex_shard_api::{ScalarExpr, SqlType, TableDescriptor, value::ValueSettings};
+use cortex_shard_api::{ScalarExpr, SqlType, TableDescriptor, TypeMod, value::ValueSettings};
 use datafusion::{common::Column, logical_expr::Expr};
 
 pub use crate::rules::GuardConditions as AskClosely;
@@ -22,6 +22,13 @@ use crate::{
     },
     route::{Route, with_searched},
 };
+
+impl Change<'_> {
+    /// Rewrites a check of a domain whose values have type `base`.
+    pub fn domain_check(&self, sql: &str, base: TypeMod) -> Result<String, PlanError> {
+        self.domain_check_over(sql, base, None)
+    }
+}
 
 impl<'a> Binder<'a> {
     /// Returns a binder with the privileges of PUBLIC.

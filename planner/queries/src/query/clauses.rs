@@ -69,7 +69,7 @@ impl Counts {
     }
 }
 
-type WithDomains = (BoundQuery, Vec<Option<cortex_shard_api::Oid>>);
+type WithDomains = (BoundQuery, Vec<cortex_catalog::ValueDomain>);
 
 impl Binder<'_> {
     /// Binds a SELECT, VALUES or set operation.
@@ -103,7 +103,7 @@ impl Binder<'_> {
         let bound = self.bind_query_form(query, targets);
         self.mentioned = None;
         let (relational, locking) = bound?;
-        let domains = relational.columns.iter().map(|it| it.domain.oid()).collect();
+        let domains = relational.columns.iter().map(|it| it.domain).collect();
         Ok((self.bound_query(relational, locking)?, domains))
     }
 

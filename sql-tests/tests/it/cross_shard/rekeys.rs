@@ -181,13 +181,19 @@ fn slow_write_of_a_row_that_never_rests_fails_with_40001() -> Result<()> {
         let (_cluster, [mut mover, mut other, _]) = start()?;
         // An attempt could lock a row that returns to a tenant, and the next one would succeed.
         mover.simple("UPDATE parents SET tenant = 10 WHERE id = 1")?;
-        beside_paced_mover(&mut mover, [&mut other], || interval, |client| {
-            client.simple("SET statement_timeout = '2min'")?;
-            let sql = "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(4)))";
-            let found = code(client, sql);
-            ensure!(found == "40001", "{interval:?}: {found:?}");
-            Ok(())
-        })
+        beside_paced_mover(
+            &mut mover,
+            [&mut other],
+            || interval,
+            |client| {
+                client.simple("SET statement_timeout = '2min'")?;
+                let sql =
+                    "DELETE FROM parents WHERE id + 0 = ANY (ARRAY(SELECT 1 FROM pg_sleep(4)))";
+                let found = code(client, sql);
+                ensure!(found == "40001", "{interval:?}: {found:?}");
+                Ok(())
+            },
+        )
     })
 }
 

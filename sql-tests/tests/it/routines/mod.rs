@@ -25,6 +25,66 @@ fn outcome(client: &mut Client, sql: &str) -> String {
     }
 }
 
+#[test]
+fn call_warns_once_if_an_unrecorded_domain_could_change_its_meaning() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE DOMAIN word AS text;
+         CREATE TABLE t AS SELECT 'a'::word AS w, '{a}'::word[] AS ws FROM generate_series(1, 3);
+         CREATE FUNCTION upper(word) RETURNS text LANGUAGE sql AS $$SELECT 'own'$$;
+         CREATE FUNCTION word(text) RETURNS text LANGUAGE sql AS $$SELECT 'function'$$",
+    )?;
+    let in_loop = |call: &str| {
+        format!(
+            "DO $$ DECLARE r record; x text; BEGIN
+                FOR r IN SELECT ws[1] AS w FROM t LOOP x := {call}; END LOOP; END $$"
+        )
+    };
+    for (sql, n_warnings) in [
+        (&*in_loop("upper(r.w)"), 1),
+        (&in_loop("(SELECT upper(r.w) FROM t LIMIT 1)"), 1),
+        (&in_loop("word(r.w)"), 1),
+        (&in_loop("upper(r.w::word) || upper(r.w::text) || lower(r.w)"), 0),
+        ("SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
+        ("SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
+        ("CREATE VIEW v AS SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
+        ("SELECT * FROM v", 0),
+        ("SELECT upper(w), upper('a'), upper(w || 'b'), upper(lower(w)), upper(ws[1]) FROM t", 0),
+    ] {
+        client.notices.clear();
+        client.simple(sql)?;
+        let is_warning = |it: &&String| it.starts_with("could not determine the domain");
+        let notices = &client.notices;
+        ensure!(notices.iter().filter(is_warning).count() == n_warnings, "{sql}: {notices:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn parameter_of_a_domain_is_checked() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple("CREATE DOMAIN pos AS int NOT NULL CHECK (VALUE > 0)")?;
+    let (domain, array) = ("SELECT 'pos'::regtype::oid", "SELECT 'pos[]'::regtype::oid");
+    for (at, (oid, value, expected)) in [
+        (domain, Some("1"), None),
+        (domain, Some("0"), Some("23514")),
+        (domain, None, Some("23502")),
+        (array, Some("{1}"), None),
+        (array, Some("{1,0}"), Some("23514")),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let (name, oid) = (at.to_string(), outcome(&mut client, oid).parse()?);
+        client.prepare(&name, "SELECT $1", &[oid])?;
+        let error = client.prepared(&name, &[Parameter::text(value)], false).err();
+        ensure!(error.as_ref().and_then(|it| it.code()) == expected, "{value:?}: {error:?}");
+    }
+    Ok(())
+}
+
 /// The triggers read a counter and write it back, so a lost update changes the total.
 const COUNTERS: &str = "
     CREATE TABLE items (bucket int, id int, amount int, PRIMARY KEY (bucket, id))

@@ -13,8 +13,12 @@ use sqlparser::ast::{
     helpers::attached_token::AttachedToken,
 };
 
-use super::signature::{
-    actual_type, arg_type, comparable, form_of, output_fields, parameter_types, precedes_built_ins,
+use super::{
+    DoubtfulCall,
+    signature::{
+        actual_type, arg_type, comparable, form_of, knows_domains, output_fields, parameter_types,
+        precedes_built_ins,
+    },
 };
 use crate::{
     PlanError, PlanErrorKind,
@@ -24,7 +28,7 @@ use crate::{
         definition::Definition,
         domains::ValueDomain,
         names::fold_ident,
-        resolution::name_parts,
+        resolution::{address, name_parts},
         spelled_out::SYNTAX,
         syntax_marks::{mark_call, unmark_calls},
         typed::Kind,
@@ -41,6 +45,21 @@ struct Argument {
     name: Option<String>,
     value: TypedExpr,
     is_variadic: bool,
+    /// The address of the expression in the statement.
+    written: Option<usize>,
+}
+
+/// The arguments that were bound to choose the callee. Binding them again would double the work at
+/// each level of nested calls.
+#[derive(Default)]
+pub(crate) struct BoundArguments(Vec<Argument>);
+
+impl BoundArguments {
+    /// Returns the value of the argument that is written as `expr`, if it is bound.
+    pub fn take(&mut self, expr: &Expr) -> Option<TypedExpr> {
+        let at = self.0.iter().position(|it| it.written == Some(address(expr)))?;
+        Some(self.0.swap_remove(at).value)
+    }
 }
 
 /// A routine that can take the arguments of a call.
@@ -62,8 +81,9 @@ pub(crate) struct Chosen {
     domain: ValueDomain,
 }
 
-/// The meaning of a call that is no call of a built-in function.
+/// The meaning of a call.
 pub(crate) enum Callee {
+    BuiltIn(BoundArguments),
     Routine(Chosen),
     /// The name is that of a user's type, and this is the argument after the cast.
     Cast(TypedExpr),
@@ -136,6 +156,16 @@ fn is_cast_to(ty: &UserType, arg: &TypedExpr, has_built_ins: bool, has_routines:
             || !is_built_in() && !(is_parameter && has_routines))
 }
 
+/// True if the arguments would match exactly, given the right domains where none is recorded.
+fn may_match(form: &Form, args: &[Argument]) -> bool {
+    let pairs = || form.types.iter().zip(&form.domains).zip(args.iter().map(|it| &it.value));
+    let is_open =
+        |it: &TypedExpr| it.domain == ValueDomain::Unknown && it.ty.ty != SqlType::Unknown;
+    pairs().any(|((_, domain), arg)| domain.is_some() && is_open(arg))
+        && pairs()
+            .all(|((ty, _), arg)| *ty == ArgType::Type(arg.ty.ty) || arg.ty.ty == SqlType::Unknown)
+}
+
 /// Returns the collation that all string parameters of a call have.
 pub(super) fn input_collation(args: &[TypedExpr]) -> Collated {
     args.iter().fold(Collated::Not, |all, it| all.and(it.collation()))
@@ -197,6 +227,7 @@ impl Binder<'_> {
                 name,
                 value: self.bind_expr(array.unwrap_or(expr), scope, clause)?,
                 is_variadic: array.is_some(),
+                written: (array.is_none() && !std::ptr::eq(expr, &copy)).then(|| address(expr)),
             });
         }
         Ok(bound)
@@ -211,8 +242,8 @@ impl Binder<'_> {
         clause: Clause,
     ) -> Result<Option<Chosen>, PlanError> {
         Ok(match self.choose_callee(name, args, scope, clause)? {
-            Some(Callee::Routine(chosen)) => Some(chosen),
-            Some(Callee::Cast(_)) | None => None,
+            Callee::Routine(chosen) => Some(chosen),
+            Callee::Cast(_) | Callee::BuiltIn(_) => None,
         })
     }
 
@@ -223,32 +254,17 @@ impl Binder<'_> {
         args: &[FunctionArg],
         scope: &Scope,
         clause: Clause,
-    ) -> Result<Option<Callee>, PlanError> {
+    ) -> Result<Callee, PlanError> {
         if self.namespace.catalog.routines.is_empty() && self.namespace.catalog.types.is_empty() {
-            return Ok(None);
+            return Ok(Callee::BuiltIn(BoundArguments::default()));
         }
         let mut parts = name_parts(name);
         let (last, schema) = (parts.pop().unwrap_or_default(), parts.pop());
-        let definition = self.definition();
-        let (routines, named_type) = match &definition {
-            // Stored SQL writes each cast with CAST.
-            Some(it) => (it.routines(self.namespace, schema.as_deref(), &last), None),
-            // SQL that the server generates calls only built-in functions.
-            None if self.view_depth > 0 && self.routines.values.is_none() && schema.is_none() => {
-                (Vec::new(), None)
-            }
-            None => {
-                let (namespace, schema) = (self.body_namespace(), schema.as_deref());
-                let is_cast =
-                    matches!(args, [FunctionArg::Unnamed(_)]) && !SYNTAX.contains(&&*last);
-                let ty = is_cast.then(|| namespace.user_type(schema, &last)).flatten();
-                (namespace.routines(schema, &last), ty)
-            }
-        };
+        let (routines, named_type) = self.objects_named(schema.as_deref(), &last, args);
         if routines.is_empty() && named_type.is_none()
             || args.iter().any(|it| written(it).is_none())
         {
-            return Ok(None);
+            return Ok(Callee::BuiltIn(BoundArguments::default()));
         }
         self.check_schema(schema.as_deref())?;
         let expected_row = self.routines.expected_row.take();
@@ -261,70 +277,115 @@ impl Binder<'_> {
         candidates.retain(|it| !it.is_spread || !fixed.contains(&it.form));
         let exact = form_of(args.iter().map(|it| &it.value));
         let has_exact = candidates.iter().any(|it| it.form == exact);
-        if let (Some(ty), [arg]) = (&named_type, &args[..])
-            && !has_exact
-            && !arg.is_variadic
-            && is_cast_to(ty, &arg.value, schema.is_none(), !candidates.is_empty())
-        {
-            self.note_cast_call(name);
-            let (to, domain) = ty.declared(false)?;
-            let value = self.cast(arg.value.clone(), to)?;
-            return self.as_domain(value, domain, clause).map(|it| Some(Callee::Cast(it)));
+        let mut is_doubtful = candidates.iter().any(|it| may_match(&it.form, &args));
+        if let (Some(ty), [arg @ Argument { is_variadic: false, .. }]) = (&named_type, &args[..]) {
+            if !has_exact && is_cast_to(ty, &arg.value, schema.is_none(), !candidates.is_empty()) {
+                self.note_cast_call(name);
+                let (to, domain) = ty.declared(false)?;
+                let value = self.cast(arg.value.clone(), to)?;
+                return self.as_domain(value, domain, clause).map(Callee::Cast);
+            }
+            let cast = Form::from_iter([(ArgType::Type(ty.sql_type().ty), Some(ty.oid))]);
+            is_doubtful |= ty.domain().is_some() && may_match(&cast, &args);
         }
-        if routines.is_empty() && schema.is_none() {
-            return Ok(None);
+        let position =
+            name.0.first().and_then(|it| it.as_ident()).and_then(|it| self.position(it.span));
+        let chosen = match routines.is_empty() && schema.is_none() {
+            true => None,
+            false => self
+                .best_candidate((schema.as_deref(), &last), candidates, &args)
+                .map_err(|it| it.at(position))?,
+        };
+        if is_doubtful && !chosen.as_ref().is_some_and(|it| may_match(&it.form, &args)) {
+            self.note_doubt(DoubtfulCall { name: last });
         }
+        let Some(chosen) = chosen else { return Ok(Callee::BuiltIn(BoundArguments(args))) };
+        self.note_routine(name, chosen.routine.oid, args.iter().map(|it| &it.value), &chosen.form);
+        self.require_execute(chosen.routine.oid);
+        let chosen = self.complete_arguments(chosen, args, clause).map_err(|it| it.at(position))?;
+        Ok(Callee::Routine(chosen))
+    }
+
+    fn note_doubt(&mut self, call: DoubtfulCall) {
+        // The meaning of a stored call was fixed when it was created.
+        if self.definition().is_none() && !self.routines.doubtful_calls.contains(&call) {
+            self.routines.doubtful_calls.push(call);
+        }
+    }
+
+    /// Returns the user's routines that the name of a call can mean, and the type that it can mean.
+    fn objects_named(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+        args: &[FunctionArg],
+    ) -> (Vec<Arc<Routine>>, Option<Arc<UserType>>) {
+        match self.definition() {
+            // Stored SQL writes each cast with CAST.
+            Some(it) => (it.routines(self.namespace, schema, name), None),
+            // SQL that the server generates calls only built-in functions.
+            None if self.view_depth > 0 && self.routines.values.is_none() && schema.is_none() => {
+                (Vec::new(), None)
+            }
+            None => {
+                let namespace = self.body_namespace();
+                let is_cast = matches!(args, [FunctionArg::Unnamed(_)]) && !SYNTAX.contains(&name);
+                let ty = is_cast.then(|| namespace.user_type(schema, name)).flatten();
+                (namespace.routines(schema, name), ty)
+            }
+        }
+    }
+
+    /// Resolves the overloads of a name. Returns `None` if a built-in function must take the call.
+    fn best_candidate(
+        &self,
+        (schema, name): (Option<&str>, &str),
+        mut candidates: Vec<Candidate>,
+        args: &[Argument],
+    ) -> Result<Option<Candidate>, PlanError> {
+        let (values, is_stored) = (|| args.iter().map(|it| &it.value), self.definition().is_some());
+        let exact = form_of(values());
         // No built-in function has a parameter of a domain.
-        let has_exact_domains = has_exact
-            && exact.has_domains()
-            && args.iter().all(|it| it.value.domain != ValueDomain::Unknown);
+        let has_exact_domains = exact.has_domains()
+            && knows_domains(values())
+            && candidates.iter().any(|it| it.form == exact);
         if has_exact_domains {
             candidates.retain(|it| it.form == exact);
         }
-        if definition.is_some() {
+        if is_stored {
             // The arguments of a stored call may be cast only to the base types of its parameters.
             if candidates.iter().any(|it| it.form.types == exact.types) {
                 candidates.retain(|it| it.form.types == exact.types);
             }
             drop_later_defaults(&mut candidates);
         }
-        let forms = candidates.iter().map(|it| it.form.clone()).collect();
-        let forms = comparable(forms, args.iter().map(|it| &it.value));
-        let given: Vec<SqlType> = args.iter().map(|it| it.value.ty.ty).collect();
+        let forms = comparable(candidates.iter().map(|it| it.form.clone()).collect(), values());
+        let given: Vec<SqlType> = values().map(|it| it.ty.ty).collect();
         // Until the extension is created, its functions serve only the calls that no routine accepts.
-        let awaits_extension = registry::yielding_extension(&last)
+        let awaits_extension = registry::yielding_extension(name)
             .is_some_and(|it| !self.namespace.catalog.has_extension_named(it));
         // Of the built-in functions `max`, only those for the types of extensions are in `public`.
         let is_of_core = schema.is_some()
-            && !registry::is_of_extension(&last)
+            && !registry::is_of_extension(name)
             && given.iter().all(|it| !it.element().unwrap_or(*it).is_of_extension());
-        let is_replaced =
-            (awaits_extension || is_of_core || registry::selects_recent(&last, &given))
-                && matches!(
-                    registry::choose_overload_in_path(&last, &forms, None, &given),
-                    Ok(Some(_))
-                );
+        let is_replaced = (awaits_extension
+            || is_of_core
+            || registry::selects_recent(name, &given))
+            && matches!(registry::choose_overload_in_path(name, &forms, None, &given), Ok(Some(_)));
         let has_built_ins = !is_replaced
             && !has_exact_domains
-            && (schema.is_none()
-                || schema.as_deref() == Some("public") && registry::is_in_extension(&last));
-        let position =
-            name.0.first().and_then(|it| it.as_ident()).and_then(|it| self.position(it.span));
-        let path = if definition.is_some() { &[][..] } else { &self.namespace.search_path[..] };
+            && (schema.is_none() || schema == Some("public") && registry::is_in_extension(name));
+        let path = if is_stored { &[][..] } else { &self.namespace.search_path[..] };
         let is_leading =
             |it: &&Candidate| precedes_built_ins(&self.namespace.catalog, path, &it.routine);
         let n_leading = has_built_ins.then(|| candidates.iter().take_while(is_leading).count());
-        let chosen = match registry::choose_overload_in_path(&last, &forms, n_leading, &given) {
-            Ok(Some(at)) => candidates.swap_remove(at),
-            Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(&last) => {
-                return Err(PlanError::from(error).at(position));
+        match registry::choose_overload_in_path(name, &forms, n_leading, &given) {
+            Ok(Some(at)) => Ok(Some(candidates.swap_remove(at))),
+            Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(name) => {
+                Err(error.into())
             }
-            Ok(None) | Err(_) => return Ok(None),
-        };
-        self.note_routine(name, chosen.routine.oid, args.iter().map(|it| &it.value), &chosen.form);
-        self.require_execute(chosen.routine.oid);
-        let chosen = self.complete_arguments(chosen, args, clause).map_err(|it| it.at(position))?;
-        Ok(Some(Callee::Routine(chosen)))
+            Ok(None) | Err(_) => Ok(None),
+        }
     }
 
     /// Binds the call of an operator's function.
@@ -337,7 +398,8 @@ impl Binder<'_> {
         if let Some(name) = &function.built_in {
             return self.call(name, args.into(), None, clause);
         }
-        let args = Vec::from(args.map(|value| Argument { name: None, value, is_variadic: false }));
+        let operand = |value| Argument { name: None, value, is_variadic: false, written: None };
+        let args = Vec::from(args.map(operand));
         let chosen =
             self.namespace.catalog.routines.get(&function.oid).and_then(|it| candidate(it, &args));
         let chosen = chosen.ok_or_else(|| {

@@ -355,7 +355,7 @@ impl Binder<'_> {
             };
             column.collated = Collated::of_column(column.ty.ty, declared);
             (column.name, column.source) = (name, (0, 0));
-            column.domain = match routine.parameters.iter().any(|it| it.ty.is_polymorphic()) {
+            column.domain = match routine.is_polymorphic() {
                 true => ValueDomain::Unknown,
                 false => self.field_domain(ty, at).unwrap_or(ValueDomain::Base),
             };

@@ -21,6 +21,24 @@ pub use self::{
 use super::TypedExpr;
 pub use crate::deprecated::qualified_body;
 
+/// A call that would have another meaning if an argument with no recorded domain had one.
+#[derive(Clone, Debug, PartialEq)]
+#[doc(hidden)]
+pub struct DoubtfulCall {
+    name: String,
+}
+
+impl DoubtfulCall {
+    pub fn message(&self) -> String {
+        let name = &self.name;
+        format!("could not determine the domain of an argument of \"{name}\": using its base type")
+    }
+
+    pub fn hint(&self) -> String {
+        "Cast the argument to its domain or to its base type.".to_owned()
+    }
+}
+
 /// What a binder knows about routines.
 #[derive(Debug, Default)]
 pub struct RoutineState {
@@ -34,6 +52,9 @@ pub struct RoutineState {
     /// The collation of each result column, for the fields of a `record` variable. A plain query
     /// has `BoundQuery::collated` instead.
     pub result_collations: Vec<super::collation::Collated>,
+    /// The calls that the session must warn about.
+    #[doc(hidden)]
+    pub doubtful_calls: Vec<DoubtfulCall>,
     /// True if the statement calls a routine that is not inlined.
     pub has_calls: bool,
     /// True if the statement fires triggers that are not inlined.

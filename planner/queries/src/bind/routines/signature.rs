@@ -114,15 +114,16 @@ pub(super) fn form_of<'e>(args: impl IntoIterator<Item = &'e TypedExpr>) -> Form
     args.into_iter().map(|it| (ArgType::Type(it.ty.ty), it.domain.oid())).collect()
 }
 
+pub(super) fn knows_domains<'e>(args: impl IntoIterator<Item = &'e TypedExpr>) -> bool {
+    args.into_iter().all(|it| it.domain != ValueDomain::Unknown)
+}
+
 /// Removes the domains from the forms if that of an argument is not known.
 pub(super) fn comparable<'e>(
     forms: Vec<Form>,
     args: impl IntoIterator<Item = &'e TypedExpr>,
 ) -> Vec<Form> {
-    match args.into_iter().any(|it| it.domain == ValueDomain::Unknown) {
-        true => forms.into_iter().map(|it| it.types.into()).collect(),
-        false => forms,
-    }
+    if knows_domains(args) { forms } else { forms.into_iter().map(|it| it.types.into()).collect() }
 }
 
 /// Returns a declared type as overload resolution sees it.

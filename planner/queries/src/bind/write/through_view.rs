@@ -74,6 +74,7 @@ impl Binder<'_> {
         let own_alias = alias.filter(|_| target.views.is_empty());
         let mut table =
             table_relation(&target.table, own_alias, index, offset, qualifier.as_deref());
+        self.add_view_domains(&mut table);
         if let Some(qualifier) = qualifier.filter(|_| !target.views.is_empty()) {
             // A view may select system columns that the statement does not use.
             table.hidden = of_scan(self.named_system_columns(), &table.name, index, &qualifier);

@@ -221,16 +221,13 @@ impl Binder<'_> {
             }
             return Ok(calls);
         }
-        if let Some((name, args)) = function.call
-            && let Some(callee) = self.choose_callee(name, args, scope, Clause::FromFunction)?
-        {
-            let chosen = match callee {
-                Callee::Routine(chosen) => chosen,
-                Callee::Cast(value) => {
-                    refuse_nested_sets(std::slice::from_ref(&value))?;
-                    return Ok(vec![value]);
-                }
-            };
+        let callee = (function.call)
+            .map(|(name, args)| self.choose_callee(name, args, scope, Clause::FromFunction))
+            .transpose()?;
+        if let Some(Callee::Cast(value)) = callee {
+            refuse_nested_sets(std::slice::from_ref(&value))?;
+            return Ok(vec![value]);
+        } else if let Some(Callee::Routine(chosen)) = callee {
             self.routines.expected_row = self.defined_row(function.alias)?;
             let is_named = matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.typmod >= 0);
             if self.routines.expected_row.is_some()
@@ -275,7 +272,7 @@ impl Binder<'_> {
                 })
                 .collect();
         }
-        let domain = self.result_domain(&function.name, &Vec::from_iter(&args));
+        let domain = self.result_domain(&function.name, &args);
         let call = match self.special_form(&function.name, args, function.position)? {
             Ok(form) => form,
             Err(args) => {

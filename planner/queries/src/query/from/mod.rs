@@ -505,9 +505,7 @@ impl Binder<'_> {
             .map_err(engine_error)?;
         let instance = self.next_instance();
         let mut relation = table_relation(table, alias_name, instance, 0, Some(&qualifier));
-        if self.namespace.catalog.materialized(table.descriptor.oid).is_some() {
-            relation.columns.iter_mut().for_each(|it| it.expr.domain = ValueDomain::Unknown);
-        }
+        self.add_view_domains(&mut relation);
         relation.hidden = system_columns::of_scan(named, &relation.name, instance, &qualifier);
         if identity == Identity::With {
             relation.identity = Some((

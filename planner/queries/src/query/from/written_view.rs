@@ -50,6 +50,7 @@ impl Binder<'_> {
             .chain([named(key, IDENTITY_KEY), named(lit(0_u64), IDENTITY_VERSION)])
             .collect();
         let mut relation = table_relation(table, alias, self.next_instance(), 0, Some(&qualifier));
+        self.add_view_domains(&mut relation);
         relation.identity = Some((
             plan_column(&qualifier, IDENTITY_KEY),
             plan_column(&qualifier, IDENTITY_VERSION),
