@@ -406,13 +406,15 @@ impl Ddl<'_> {
         if let Some(position) = descriptor.checks.iter().position(|it| is_due(&it.name, it.oid)) {
             self.verify_check(&table, position);
         } else if let Some(position) = descriptor.foreign_keys.iter().position(|it| it.name == name)
-        {
-            let key = &descriptor.foreign_keys[position];
-            let parent = self.table_by_oid(key.parent)?;
+            && let key = &descriptor.foreign_keys[position]
+            && let parent = self.table_by_oid(key.parent)?
             // A forced promotion or an unordered commit can break a valid key across shards.
-            if is_due(name, key.oid) || crosses_shards(&descriptor, key, &parent.descriptor) {
-                self.verify_foreign_key(&table, position)?;
-            }
+            && (is_due(name, key.oid) || crosses_shards(&descriptor, key, &parent.descriptor))
+        {
+            self.verify_foreign_key(&table, position)?;
+        } else {
+            // A new version of the table would wait for its readers.
+            return Ok(());
         }
         self.catalog.put_table(table);
         Ok(())

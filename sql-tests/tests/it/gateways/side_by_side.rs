@@ -151,7 +151,9 @@ fn validation_does_not_wait_for_a_reader_on_another_gateway() -> Result<()> {
         let is_locked = "SELECT count(*) > 0 FROM pg_locks WHERE relation = 't'::regclass";
         await_value(&changer, is_locked, "t").await?;
         run(&changer, "SET lock_timeout = '10s'").await?;
-        run(&changer, "ALTER TABLE t VALIDATE CONSTRAINT positive").await?;
+        for _ in 0..2 {
+            run(&changer, "ALTER TABLE t VALIDATE CONSTRAINT positive").await?;
+        }
         run(&reader, "INSERT INTO t VALUES (3); COMMIT").await?;
         let is_valid = "SELECT convalidated FROM pg_constraint WHERE conname = 'positive'";
         ensure!(value(&reader, is_valid).await? == "t");
