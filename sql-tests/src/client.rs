@@ -381,6 +381,18 @@ impl Client {
         self.until_ready()
     }
 
+    /// Sends Bind and Execute of a named statement for each row of text values, then one Sync.
+    pub fn pipelined(&mut self, name: &str, rows: &[&[&str]]) -> Result<Reply> {
+        for row in rows {
+            let values = row.iter().map(|it| Some(Bytes::copy_from_slice(it.as_bytes()))).collect();
+            self.put(Bind::new(None, Some(name.to_owned()), vec![], values, vec![]))?;
+            self.put(Execute::new(None, 0))?;
+        }
+        self.put(Sync::new())?;
+        self.flush()?;
+        self.until_ready()
+    }
+
     /// Binds a named statement without parameters repeatedly, executes the last portal, and then
     /// sends a single Sync.
     pub fn run_behind_binds(&mut self, name: &str, binds: usize) -> Result<Reply> {

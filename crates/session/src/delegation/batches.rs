@@ -42,7 +42,10 @@ fn leading(
     let env = session.environment();
     let current = statements.iter().map_while(|it| refreshed(&env, &it.0).ok());
     let is_fit = |it: &Arc<Prepared>| {
-        PreparedPlan::of(it).is_ok_and(|plan| fits(plan) && plan.access.check(&env).is_ok())
+        PreparedPlan::of(it).is_ok_and(|plan| {
+            // Only a statement that runs alone converts its parameters to their domains.
+            plan.access.declared.domains.is_empty() && fits(plan) && plan.access.check(&env).is_ok()
+        })
     };
     current.take_while(is_fit).collect()
 }

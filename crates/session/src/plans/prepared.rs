@@ -202,27 +202,26 @@ fn bind_arguments(
     Ok(values)
 }
 
-/// Checks the values of the parameters that are declared with a domain.
-pub(crate) async fn check_domains(
+/// Converts the values of the parameters that are declared with a domain, and checks them.
+pub(crate) async fn in_domains(
     session: &mut Session,
     plan: &PreparedPlan,
     values: &[Datum],
-) -> Result<(), PgError> {
+) -> Result<Arc<[Datum]>, PgError> {
     let (namespace, eval) = (session.namespace(), session.eval_context());
-    for (&index, &domain) in &plan.access.declared.domains {
-        let (Some(ty), Some(value)) = (plan.parameters.get(index), values.get(index)) else {
+    let (declared, mut values) = (&plan.access.declared, values.to_vec());
+    // A value of a named row type is still text.
+    for (&at, &domain) in declared.domains.iter().filter(|it| !declared.rows.contains_key(it.0)) {
+        let (Some(ty), Some(value)) = (plan.parameters.get(at), values.get_mut(at)) else {
             continue;
         };
-        // A value of a named row type is still text.
-        if plan.access.declared.rows.contains_key(&index) {
-            continue;
-        }
         let principal = session.settings.principal();
-        let check = Binder::for_principal(principal, &namespace, &eval.settings, "".into(), vec![])
-            .bind_domain_check(TypeMod::plain(*ty), domain)?;
-        evaluate_all(session, &[check], &[], std::slice::from_ref(value), &eval).await?;
+        let input = Binder::for_principal(principal, &namespace, &eval.settings, "".into(), vec![])
+            .bind_domain_input(*ty, domain)?;
+        let given = std::slice::from_ref(&*value);
+        *value = evaluate_all(session, &[input], &[], given, &eval).await?.remove(0);
     }
-    Ok(())
+    Ok(values.into())
 }
 
 pub(crate) fn run_deallocate(names: &Names, name: Option<&str>) -> Result<Execution, PgError> {

@@ -20,7 +20,7 @@ use crate::{
         explain::run_explain,
         plan::{Plan, PreparedPlan},
         prepare::{prepare_in, refreshed, with_declared, with_unlocked_identities},
-        prepared::{check_domains, executed},
+        prepared::{executed, in_domains},
     },
     read::{
         cursor::{check_new_cursor, fetch, missing, open_cursor, opened, startable},
@@ -121,9 +121,10 @@ impl Session {
         self.check_runs_here(plan)?;
         plan.access.check(&self.environment())?;
         crate::ddl::outdated_tables::refuse_outdated(&self.environment(), plan)?;
-        if !plan.access.declared.domains.is_empty() {
-            Box::pin(check_domains(self, plan, &parameters)).await?;
-        }
+        let parameters = match plan.access.declared.domains.is_empty() {
+            true => parameters,
+            false => Box::pin(in_domains(self, plan, &parameters)).await?,
+        };
         self.routines.code = plan.access.code;
         // The limit applies to a retry, but not to nested statements.
         let n_rows = self.routines.suspension.n_rows.take();

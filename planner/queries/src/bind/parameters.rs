@@ -1,11 +1,12 @@
 //! Determines parameter types: declared by the client, or inferred from the first use.
 
-use cortex_shard_api::{Datum, SqlType, value::arrow::array_from_datums};
+use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::arrow::array_from_datums};
 use datafusion::common::ScalarValue;
 
 use super::{
-    Binder,
+    Binder, Clause,
     typed::{Kind, TypedExpr},
+    types::Target,
 };
 use crate::{PlanError, PlanErrorKind};
 
@@ -46,6 +47,18 @@ impl Binder<'_> {
         let ty = self.parameters[index].unwrap_or(SqlType::Unknown);
         let domain = self.routines.parameter_domains.get(&index).copied();
         Ok(TypedExpr::new(Kind::Parameter(index), ty).at(position).with_domain(domain))
+    }
+
+    /// Binds the conversion of `$1` from the base type `ty` to a domain, or to an array of one.
+    #[doc(hidden)]
+    pub fn bind_domain_input(&mut self, ty: SqlType, domain: Oid) -> Result<ScalarExpr, PlanError> {
+        let typmod =
+            self.namespace.catalog.type_by_oid(domain).map_or(-1, |it| it.sql_type().typmod);
+        let target = Target { column: "parameter", ty: TypeMod { ty, typmod } };
+        let value = self.assign(TypedExpr::new(Kind::Parameter(0), ty), target)?;
+        self.as_domain(value, Some(domain), Clause::Values)?.to_row_scalar().ok_or_else(|| {
+            PlanError::new(PlanErrorKind::Internal, "the check of a domain is not scalar")
+        })
     }
 
     /// The type of a parameter that has none yet becomes `ty`; returns the type it has now.
