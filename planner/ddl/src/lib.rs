@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use cortex_functions::session::EvalContext;
 use cortex_query_planner::{
     PlanError, PlanErrorKind,
-    bind::collation::Collated,
+    bind::{collation::Collated, routines::DoubtfulCall},
     catalog::{
         Catalog, Namespace, Relation, Schema, SystemRelations, Table,
         dependencies::Object,
@@ -265,7 +265,7 @@ pub struct BoundQuery {
     pub domains: Vec<cortex_catalog::ValueDomain>,
     /// See `RoutineState::doubtful_calls`.
     #[doc(hidden)]
-    pub doubtful_calls: Vec<cortex_query_planner::bind::routines::DoubtfulCall>,
+    pub doubtful_calls: Vec<DoubtfulCall>,
     pub relations: Vec<Oid>,
     /// All objects that the query resolved to.
     pub uses: Vec<cortex_query_planner::catalog::dependencies::Object>,
@@ -547,6 +547,15 @@ impl<'a> Ddl<'a> {
 
     fn notice(&mut self, code: &'static str, message: impl Into<String>) {
         self.notices.push(DdlNotice { code, message: message.into(), detail: None, hint: None });
+    }
+
+    fn warn_about(&mut self, calls: &[DoubtfulCall]) {
+        self.notices.extend(calls.iter().map(|call| DdlNotice {
+            code: "01000",
+            message: call.message(),
+            detail: None,
+            hint: Some(call.hint()),
+        }));
     }
 
     /// Fails with 55000 while a process of the cluster speaks an earlier protocol version.

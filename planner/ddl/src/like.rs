@@ -81,7 +81,8 @@ impl Ddl<'_> {
                     });
                     ColumnDefinition {
                         hints: hints.collect(),
-                        domain: extra.domain,
+                        domain: (self.catalog.view_domain(source.descriptor.oid, position))
+                            .map_or(extra.domain, |it| it.oid()),
                         collation: extra.collation,
                         not_null: column.not_null.then_some(true),
                         identity: identity.zip(self.identity_options(&source, position)),
@@ -92,6 +93,7 @@ impl Ddl<'_> {
             Relation::View(view) => (view.columns.iter().enumerate())
                 .map(|(position, (name, ty))| ColumnDefinition {
                     collation: view.collations.get(position).copied().flatten(),
+                    domain: self.catalog.view_domain(view.oid, position).and_then(|it| it.oid()),
                     ..ColumnDefinition::plain(name.clone(), *ty)
                 })
                 .collect(),

@@ -349,6 +349,7 @@ impl Ddl<'_> {
             self.catalog.put_routine(routine.clone());
             resolve(self)
         })?;
+        self.warn_about(&spelled.doubtful_calls);
         let is_named =
             |it: &&Object| !matches!(it, Object::Type(_)) || spelled.named_types.contains(it);
         self.authorize_uses(spelled.uses.iter().filter(is_named), &[])?;

@@ -106,12 +106,7 @@ impl Ddl<'_> {
         query: &sqlparser::ast::Query,
     ) -> Result<crate::BoundQuery, PlanError> {
         let bound = self.env.binder.query(&self.namespace(), query)?;
-        self.notices.extend(bound.doubtful_calls.iter().map(|call| crate::DdlNotice {
-            code: "01000",
-            message: call.message(),
-            detail: None,
-            hint: Some(call.hint()),
-        }));
+        self.warn_about(&bound.doubtful_calls);
         Ok(bound)
     }
 

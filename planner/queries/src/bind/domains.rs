@@ -16,6 +16,28 @@ use sqlparser::ast::{Expr, Value};
 
 use super::{Binder, TypedExpr, names::ScopeRelation, typed::Kind};
 
+/// Polymorphic functions and operators whose result has the type of an array argument, or of its
+/// elements. The rules for mixed arguments are not modelled.
+const RETURN_THEIR_ARRAYS: [&str; 17] = [
+    "||",
+    "_pg_expandarray",
+    "array_append",
+    "array_cat",
+    "array_larger",
+    "array_prepend",
+    "array_remove",
+    "array_replace",
+    "array_reverse",
+    "array_sample",
+    "array_shuffle",
+    "array_smaller",
+    "array_sort",
+    "max",
+    "min",
+    "nullif",
+    "trim_array",
+];
+
 impl TypedExpr {
     pub(crate) fn with_domain(self, domain: impl Into<ValueDomain>) -> TypedExpr {
         TypedExpr { domain: domain.into(), ..self }
@@ -61,7 +83,7 @@ impl Binder<'_> {
     }
 
     /// Returns the domain of a field, or `None` if the row type has no name.
-    pub(super) fn field_domain(&self, row: TypeMod, index: usize) -> Option<ValueDomain> {
+    pub(crate) fn field_domain(&self, row: TypeMod, index: usize) -> Option<ValueDomain> {
         let (catalog, id) = (&self.namespace.catalog, RowTypeId::of(row)?);
         if catalog.types.is_empty() {
             return Some(Base);
@@ -87,6 +109,7 @@ impl Binder<'_> {
         let Some(first) = args().next().filter(|_| args().any(|it| it.domain != Base)) else {
             return Base;
         };
+        let is_array = |it: &TypedExpr| it.ty.ty.element().is_some();
         match name {
             "coalesce" | "greatest" | "least" => common_domain(args()),
             "lag" | "lead" => {
@@ -96,8 +119,7 @@ impl Binder<'_> {
             "first_value" | "last_value" | "nth_value" | "any_value" => first.domain,
             "array_agg" | "array_fill" => first.array_domain(),
             "unnest" => self.element_domain(first.domain),
-            // The other polymorphic functions that can return a domain take arrays.
-            _ if args().any(|it| it.ty.ty.element().is_some()) => Unknown,
+            _ if RETURN_THEIR_ARRAYS.contains(&name) && args().any(is_array) => Unknown,
             _ => Base,
         }
     }
@@ -105,7 +127,14 @@ impl Binder<'_> {
     /// Returns the call of a built-in aggregate or window function with its domain.
     pub(super) fn with_aggregate_domain(&self, name: &str, call: TypedExpr) -> TypedExpr {
         let args = match &call.kind {
-            _ if matches!(name, "mode" | "percentile_disc") => return call.with_domain(Unknown),
+            Kind::Aggregate(it) if matches!(name, "mode" | "percentile_disc") => {
+                let sorted = it.order_by.first().map(|it| &it.expr).or(it.args.first());
+                let domain = sorted.map_or(Unknown, |sorted| match sorted.ty.ty == call.ty.ty {
+                    true => sorted.domain,
+                    false => sorted.array_domain(),
+                });
+                return call.with_domain(domain);
+            }
             Kind::Aggregate(it) => &it.args,
             Kind::Window(it) => &it.args,
             _ => return call.with_domain(Unknown),

@@ -157,6 +157,7 @@ impl Source {
 
 #[derive(Debug, Default)]
 pub struct Resolution {
+    pub(crate) doubtful_calls: Vec<super::routines::DoubtfulCall>,
     /// By the address of the `TableFactor`.
     pub relations: HashMap<usize, FromRelation>,
     /// By the position of the name's first part.
@@ -268,7 +269,8 @@ impl Resolution {
         binder.resolution =
             Some(Box::new(Resolution { line_starts: starts.collect(), ..Resolution::default() }));
         bind(&mut binder)?;
-        Ok(*binder.resolution.unwrap_or_default())
+        let doubtful_calls = binder.routines.doubtful_calls;
+        Ok(Resolution { doubtful_calls, ..*binder.resolution.unwrap_or_default() })
     }
 
     /// Returns the record of a view's query that was parsed from `sql`. The query is stored

@@ -105,6 +105,8 @@ pub struct SpelledOut {
     pub output_types: Vec<SqlType>,
     /// The error for a `regclass` constant that names no relation.
     pub unresolved: Option<PlanError>,
+    #[doc(hidden)]
+    pub doubtful_calls: Vec<super::routines::DoubtfulCall>,
 }
 
 impl SpelledOut {
@@ -115,6 +117,7 @@ impl SpelledOut {
         self.uses.dedup();
         self.named_types.extend(other.named_types);
         self.calls.extend(other.calls);
+        self.doubtful_calls.extend(other.doubtful_calls);
         self.unresolved = self.unresolved.take().or(other.unresolved);
         other.sql
     }
@@ -285,6 +288,7 @@ impl<'a> Speller<'a> {
             uses.extend(key.map(|(constraint, _)| Object::Constraint(*table, constraint)));
         }
         SpelledOut {
+            doubtful_calls: self.resolution.doubtful_calls.clone(),
             sql: String::new(),
             relations: relations.into_iter().collect(),
             uses: uses.into_iter().collect(),

@@ -655,7 +655,8 @@ impl Binder<'_> {
     pub(crate) fn default_to_text(&mut self, expr: TypedExpr) -> Result<TypedExpr, PlanError> {
         match expr.ty.ty {
             SqlType::Unknown => {
-                self.coerce(expr, TypeMod::plain(SqlType::Text), CastContext::Implicit)
+                let text = self.coerce(expr, TypeMod::plain(SqlType::Text), CastContext::Implicit);
+                Ok(text?.with_domain(None))
             }
             _ => Ok(expr),
         }

@@ -3,6 +3,7 @@
 //! A call returns a List, and an Unnest turns its elements into rows. Several calls advance in
 //! lockstep, and shorter results are padded with NULL, as in PostgreSQL.
 
+use cortex_catalog::ValueDomain;
 use cortex_functions::{
     effects::{Calls, has_call},
     lower as functions, registry,
@@ -179,6 +180,9 @@ pub(super) fn expand(
             }
             many => {
                 needs_projection = true;
+                let is_built_in = matches!(&call.kind, Kind::Call { call, .. }
+                    if !cortex_functions::registry::is_routine(&call.signature));
+                let domain = if is_built_in { call.domain } else { ValueDomain::Unknown };
                 for (name, ty) in many {
                     let own = binder.fresh(name);
                     let field = datafusion::functions::core::expr_fn::get_field(
@@ -186,7 +190,8 @@ pub(super) fn expand(
                         name.as_str(),
                     );
                     fields.push(field.alias(&own));
-                    columns.push(plan_column(name, *ty, Column::from_name(&own)));
+                    let column = plan_column(name, *ty, Column::from_name(&own));
+                    columns.push(PlanColumn { domain, ..column });
                 }
             }
         }
@@ -194,7 +199,8 @@ pub(super) fn expand(
     if ordinality {
         fields.push(Expr::Column(Column::from_name(&ordinal)));
         let ty = TypeMod::plain(SqlType::Int8);
-        columns.push(plan_column("ordinality", ty, Column::from_name(&ordinal)));
+        let column = plan_column("ordinality", ty, Column::from_name(&ordinal));
+        columns.push(PlanColumn { domain: ValueDomain::Base, ..column });
     }
     if needs_projection {
         builder = builder.project(fields).map_err(engine_error)?;

@@ -46,10 +46,11 @@ fn call_warns_once_if_an_unrecorded_domain_could_change_its_meaning() -> Result<
         (&in_loop("(SELECT upper(r.w) FROM t LIMIT 1)"), 1),
         (&in_loop("word(r.w)"), 1),
         (&in_loop("upper(r.w::word) || upper(r.w::text) || lower(r.w)"), 0),
-        ("SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
-        ("SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
-        ("CREATE VIEW v AS SELECT upper(mode() WITHIN GROUP (ORDER BY w)) FROM t", 1),
+        ("SELECT upper((array_remove(ws, NULL))[1]) FROM t", 1),
+        ("SELECT upper((array_remove(ws, NULL))[1]) FROM t", 1),
+        ("CREATE VIEW v AS SELECT upper((array_remove(ws, NULL))[1]) FROM t", 1),
         ("SELECT * FROM v", 0),
+        ("CREATE FUNCTION f(ws word[]) RETURNS text RETURN upper((ws || ws)[1])", 1),
         ("SELECT upper(w), upper('a'), upper(w || 'b'), upper(lower(w)), upper(ws[1]) FROM t", 0),
     ] {
         client.notices.clear();
@@ -62,26 +63,41 @@ fn call_warns_once_if_an_unrecorded_domain_could_change_its_meaning() -> Result<
 }
 
 #[test]
-fn parameter_of_a_domain_is_checked() -> Result<()> {
-    let server = CortexServer::start(1)?;
+fn parameter_of_a_domain_is_converted_and_checked() -> Result<()> {
+    let server = CortexServer::start(3)?;
     let mut client = server.connect()?;
-    client.simple("CREATE DOMAIN pos AS int NOT NULL CHECK (VALUE > 0)")?;
-    let (domain, array) = ("SELECT 'pos'::regtype::oid", "SELECT 'pos[]'::regtype::oid");
-    for (at, (oid, value, expected)) in [
-        (domain, Some("1"), None),
-        (domain, Some("0"), Some("23514")),
-        (domain, None, Some("23502")),
-        (array, Some("{1}"), None),
-        (array, Some("{1,0}"), Some("23514")),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        let (name, oid) = (at.to_string(), outcome(&mut client, oid).parse()?);
+    client.simple(
+        "CREATE DOMAIN pos AS int NOT NULL CHECK (VALUE > 0);
+         CREATE DOMAIN code AS varchar(3);
+         CREATE DOMAIN price AS numeric(4,1) CHECK (VALUE <> 1.2);
+         CREATE TABLE t (id int PRIMARY KEY) WITH (shard_by = 'hash(id)')",
+    )?;
+    let cases = [
+        ("pos", Some("1"), "1"),
+        ("pos", Some("0"), "23514"),
+        ("pos", None, "23502"),
+        ("pos[]", Some("{1}"), "{1}"),
+        ("pos[]", Some("{1,0}"), "23514"),
+        ("code", Some("abcd"), "22001"),
+        ("code[]", Some("{abcd}"), "22001"),
+        ("price", Some("1.55"), "1.6"),
+        ("price", Some("1.23"), "23514"),
+    ];
+    let oid = |client: &mut Client, ty| outcome(client, &format!("SELECT '{ty}'::regtype::oid"));
+    for (at, (ty, value, expected)) in cases.into_iter().enumerate() {
+        let (name, oid) = (at.to_string(), oid(&mut client, ty).parse()?);
         client.prepare(&name, "SELECT $1", &[oid])?;
-        let error = client.prepared(&name, &[Parameter::text(value)], false).err();
-        ensure!(error.as_ref().and_then(|it| it.code()) == expected, "{value:?}: {error:?}");
+        let found = match client.prepared(&name, &[Parameter::text(value)], false) {
+            Ok(reply) => reply.text().concat().remove(0),
+            Err(error) => error.code().map(str::to_owned),
+        };
+        ensure!(found.as_deref() == Some(expected), "{ty} {value:?}: {found:?}");
     }
+    let pos = oid(&mut client, "pos").parse()?;
+    client.prepare("insert", "INSERT INTO t VALUES ($1)", &[pos])?;
+    let error = client.pipelined("insert", &[&["1"], &["2"], &["-3"], &["4"]]).err();
+    ensure!(error.as_ref().and_then(|it| it.code()) == Some("23514"), "{error:?}");
+    ensure!(outcome(&mut client, "SELECT count(*) FROM t") == "0");
     Ok(())
 }
 

@@ -75,10 +75,13 @@ impl Binder<'_> {
     fn columns_of_row(&self, row: &Expr) -> Result<Option<Vec<Field>>, PlanError> {
         if let Expr::Cast { expr, data_type, .. } = row
             && matches!(&**expr, Expr::Value(it) if it.value == Value::Null)
-            && let Some(fields) = RowTypeId::of(self.named_type(data_type)?.0)
-                .and_then(|id| self.namespace.catalog.row_fields(id))
+            && let (ty, _) = self.named_type(data_type)?
+            && let Some(fields) =
+                RowTypeId::of(ty).and_then(|id| self.namespace.catalog.row_fields(id))
         {
-            return Ok(Some(fields.into_iter().map(|it| (it.name, it.ty, it.domain)).collect()));
+            let domain = |at| self.field_domain(ty, at)?.oid();
+            let fields = fields.into_iter().enumerate();
+            return Ok(Some(fields.map(|(at, it)| (it.name, it.ty, domain(at))).collect()));
         }
         Ok(None)
     }
