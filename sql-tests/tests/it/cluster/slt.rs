@@ -40,11 +40,11 @@ const SEQUENCE_WORDS: [&str; 4] = ["serial", "identity", "nextval", "sequence"];
 const DROPS: &str = "
     SELECT format('DROP %s IF EXISTS %I%s', kind, name, behavior) FROM (
         SELECT 1, 'PUBLICATION', pubname, '' FROM pg_publication
-        UNION ALL SELECT 2, 'EXTENSION', extname, ' CASCADE' FROM pg_extension
-        UNION ALL SELECT 3, 'SCHEMA', nspname, ' CASCADE' FROM pg_namespace WHERE nspname !~ '^pg_'
-        UNION ALL SELECT 4, 'TABLE', tablename, ' CASCADE' FROM pg_tables WHERE schemaname = 'public'
+        UNION ALL SELECT 2, 'SCHEMA', nspname, ' CASCADE' FROM pg_namespace WHERE nspname !~ '^pg_'
+        UNION ALL SELECT 3, 'TABLE', tablename, ' CASCADE' FROM pg_tables WHERE schemaname = 'public'
+        UNION ALL SELECT 4, 'EXTENSION', extname, '' FROM pg_extension
         UNION ALL SELECT 5, 'ROLE', rolname, '' FROM pg_roles
-    ) objects (place, kind, name, behavior) ORDER BY place";
+    ) objects (place, kind, name, behavior) ORDER BY place, name <> 'earthdistance'";
 
 /// Time for a statement to outlast an election.
 const DROP_MAX: Duration = Duration::from_secs(60);
