@@ -74,11 +74,18 @@ fn chains_of_operators_are_read_as_postgresql_reads_them() -> Result<()> {
     let mut differences = Vec::new();
     let mut n_values = 0;
     for _ in 0..CHAINS {
-        let sql = format!("SELECT {} AS r FROM {ROWS}", chain(&mut random));
+        let chain = chain(&mut random);
+        let sql = format!("SELECT {chain} AS r FROM {ROWS}");
         let expected = answer(&mut theirs, &sql)?;
         let found = answer(&mut ours, &sql)?;
         n_values += usize::from(matches!(expected, Answer::Rows(_)));
-        if expected != found {
+        let agrees = match (&expected, &found) {
+            // PostgreSQL does not evaluate an operand beside a NULL constant, and misses its error.
+            (Answer::Rows(_), Answer::BadValue) => has_null_constant(&chain),
+            (Answer::BadValue | Answer::Error, Answer::BadValue | Answer::Error) => true,
+            _ => expected == found,
+        };
+        if !agrees {
             differences.push(format!("{sql}\n  PostgreSQL {expected:?}\n  CortexDB   {found:?}"));
         }
     }
@@ -91,7 +98,14 @@ fn chains_of_operators_are_read_as_postgresql_reads_them() -> Result<()> {
 enum Answer {
     Rows(Vec<Vec<Option<String>>>),
     Syntax,
+    /// An error of class 22.
+    BadValue,
     Error,
+}
+
+fn has_null_constant(chain: &str) -> bool {
+    let without_tests = chain.replace("IS NULL", "").replace("IS NOT NULL", "");
+    without_tests.split([' ', '(', ')', ',']).any(|it| it == "NULL")
 }
 
 fn answer(client: &mut Client, sql: &str) -> Result<Answer> {
@@ -102,6 +116,7 @@ fn answer(client: &mut Client, sql: &str) -> Result<Answer> {
             Ok(Answer::Rows(rows))
         }
         Err(ClientError::Db(error)) if error.code == "42601" => Ok(Answer::Syntax),
+        Err(ClientError::Db(error)) if error.code.starts_with("22") => Ok(Answer::BadValue),
         Err(ClientError::Db(_)) => Ok(Answer::Error),
         Err(error) => Err(anyhow::anyhow!("{sql}: {error}")),
     }
