@@ -24,13 +24,21 @@ pub async fn key_passes_between_tenants() -> Result<()> {
 
 pub async fn child_of_new_parent() -> Result<()> {
     let children = format!("INSERT INTO notes SELECT id, NULL, $k FROM {TENANTS}");
-    interrupt(0, &[], &["INSERT INTO authors VALUES ($k)", &children]).await
+    interrupt_often(&[], &["INSERT INTO authors VALUES ($k)", &children]).await
 }
 
 pub async fn parent_of_deleted_child() -> Result<()> {
     let children = format!("INSERT INTO notes SELECT id, $k FROM {TENANTS}");
     let before = ["INSERT INTO docs VALUES ($k, 1)", &children];
-    interrupt(0, &before, &["DELETE FROM docs WHERE id = $k"]).await
+    interrupt_often(&before, &["DELETE FROM docs WHERE id = $k"]).await
+}
+
+/// Repeats `interrupt` with new keys. Unordered commits race with the kill, and may all win.
+async fn interrupt_often(before: &[&str], transaction: &[&str]) -> Result<()> {
+    for first_key in [0, 10, 20] {
+        interrupt(first_key, before, transaction).await?;
+    }
+    Ok(())
 }
 
 /// Runs a transaction once for each shard, and kills its gateway when that shard logs an entry.
