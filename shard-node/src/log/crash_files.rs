@@ -34,6 +34,7 @@ struct Disk {
     n_operations: u64,
     fault: Option<Fault>,
     is_stalled: bool,
+    are_syncs_stalled: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -149,9 +150,15 @@ impl CrashDisk {
         self.disk.lock().is_stalled = true;
     }
 
-    /// Ends what `stall` began.
+    /// Blocks the syncs of files until `go_on`. The page cache still takes writes.
+    pub fn stall_syncs(&self) {
+        self.disk.lock().are_syncs_stalled = true;
+    }
+
+    /// Ends what `stall` or `stall_syncs` began.
     pub fn go_on(&self) {
-        self.disk.lock().is_stalled = false;
+        let mut disk = self.disk.lock();
+        (disk.is_stalled, disk.are_syncs_stalled) = (false, false);
         self.answers.notify_all();
     }
 
@@ -497,7 +504,8 @@ impl LogFile for CrashFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut disk = self.disk.answering();
+        let mut disk = self.disk.disk.lock();
+        self.disk.answers.wait_while(&mut disk, |disk| disk.is_stalled || disk.are_syncs_stalled);
         let outcome = disk.operate();
         let inode = disk.inode(self.inode)?;
         let pending = std::mem::take(&mut inode.pending);

@@ -62,12 +62,12 @@ pub(super) struct Host {
     pub is_new: bool,
     /// What it has heard of the meta shard.
     known: Held,
-    /// The term in which it leads.
-    led: Term,
+    /// It begins to lead only in later terms. A restart may have lost entries of this one.
+    used: Term,
     rests_until: u64,
     follows: BackgroundTask<bool>,
     copies: BackgroundTask<Disks>,
-    takes_office: BackgroundTask<Term>,
+    takes_office: BackgroundTask<()>,
     /// With those who are asked.
     campaigns: BackgroundTask<Option<(Term, BTreeSet<NodeId>)>>,
 }
@@ -78,8 +78,8 @@ impl fmt::Display for Host {
         let (progress, last) = (shard.core.progress(), shard.core.log.last_point());
         let (node, role, term) = (self.replica.node, shard.role(), shard.term());
         let (flushed, applied) = (progress.flushed.index, progress.applied.index);
-        let (silence, led) = (shard.leader_silence(), self.led);
-        write!(f, "node {node}: {role} in term {term}, led in {led}, log {last:?}, ")?;
+        let (silence, used) = (shard.leader_silence(), self.used);
+        write!(f, "node {node}: {role} in term {term}, has used {used}, log {last:?}, ")?;
         write!(f, "flushed {flushed}, applied {applied}, settled {}, ", shard.is_settled())?;
         write!(f, "poisoned {:?}, silence {silence:?}, new {}, ", shard.core.poison, self.is_new)?;
         write!(f, "readable {}, voters {:?}, ", shard.is_readable(), shard.core.voters())?;
@@ -99,7 +99,7 @@ impl Host {
             jumps_from: 0,
             is_new: false,
             known,
-            led: Term(0),
+            used: Term(0),
             rests_until: 0,
             follows: None,
             copies: None,
@@ -117,10 +117,16 @@ impl Host {
     }
 
     fn stop(&mut self) {
-        (self.led, self.rests_until) = (Term(0), 0);
+        self.rests_until = 0;
         (self.follows, self.copies) = (None, None);
         (self.takes_office, self.campaigns) = (None, None);
         self.network.go_down(self.at());
+    }
+
+    /// Makes the replica reachable after it was opened. `recorded` is the meta shard's term.
+    fn serve(&mut self, recorded: Term) {
+        self.used = recorded.max(self.replica.shard.term());
+        self.network.come_up(self.at(), self.replica.shard.clone());
     }
 
     /// It ends: with the seed of a power loss, or by kill -9.
@@ -136,9 +142,14 @@ impl Host {
         (self.starts_at, self.disk_answers_at) = (Some(self.network.now() + time), None);
     }
 
-    pub fn stall(&mut self, time: u64) {
+    pub fn stall(&mut self, takes_writes: bool, time: u64) {
         if !self.is_down() {
-            self.replica.disks.log.stall();
+            let disk = &self.replica.disks.log;
+            if takes_writes {
+                disk.stall_syncs()
+            } else {
+                disk.stall()
+            }
             self.disk_answers_at = Some(self.network.now() + time);
         }
     }
@@ -159,7 +170,7 @@ impl Host {
     }
 
     /// So many milliseconds have passed.
-    pub fn advance(&mut self, time: u64) {
+    pub fn advance(&mut self, time: u64, meta: &Meta) {
         self.replica.clock.advance(Duration::from_micros(time * self.speed));
         let now = self.network.now();
         if self.disk_answers_at.take_if(|then| *then <= now).is_some() {
@@ -168,7 +179,7 @@ impl Host {
         if self.starts_at.take_if(|then| *then <= now).is_some() {
             self.replica.open();
             if !self.is_new {
-                self.network.come_up(self.at(), self.replica.shard.clone());
+                self.serve(meta.held.term);
             }
         }
         self.replica.shard.core.followers.wake();
@@ -230,30 +241,22 @@ impl Host {
     fn lead(&mut self, meta: &mut Meta, patience: u64) {
         (self.follows, self.copies) = (None, None);
         let (shard, term) = (self.replica.shard.clone(), self.known.term);
-        match done(&mut self.takes_office) {
-            Some(Ok(term)) => self.led = term,
-            Some(Err(_)) => {
-                (self.led, self.rests_until) = (Term(0), self.network.now() + PAUSE);
-                return;
-            }
-            None => {}
+        if let Some(Err(_)) = done(&mut self.takes_office) {
+            self.rests_until = self.network.now() + PAUSE;
+            return;
         }
         shard.set_voters(Some(&self.known.voters_besides(self.replica.node)));
-        let is_new = term > self.led;
-        let is_deposed = match is_new {
-            // It has promised to follow a candidate that was not elected.
-            true => shard.term() > term,
-            false => shard.role() == ReplicaRole::Follower,
-        };
-        if is_deposed {
+        // It may have promised to follow a candidate that was not elected.
+        let is_new = term > self.used && term >= shard.term();
+        if !is_new && shard.role() == ReplicaRole::Follower {
             self.stand(meta, patience);
         } else if is_new || !shard.is_settled() {
+            self.used = self.used.max(term);
             self.takes_office = begin(async move {
                 if is_new {
                     shard.lead(term).await?;
                 }
-                shard.settle().await?;
-                Ok(term)
+                shard.settle().await
             });
         } else {
             let followers: Vec<NodeId> = self.known.followers.iter().copied().collect();
@@ -269,7 +272,7 @@ impl Host {
     }
 
     async fn follow(&mut self, meta: &mut Meta, patience: u64) {
-        (self.takes_office, self.led) = (None, Term(0));
+        self.takes_office = None;
         let node = self.replica.node;
         let (from, to) = (self.at(), place(self.known.leader));
         let wire = Wire { network: self.network.clone(), from, to };
@@ -281,7 +284,7 @@ impl Host {
                     self.replica.replace(disks).await;
                     self.is_new = false;
                 }
-                self.network.come_up(from, self.replica.shard.clone());
+                self.serve(self.known.term);
                 return;
             }
             Some(Err(_)) => {

@@ -59,8 +59,9 @@ const ROUNDS: usize = 120;
 
 /// Seeds that found bugs: a hung disk that also blocked status requests for the log (5), two
 /// replicas that deposed each other forever (16), a replica that voted based on data it had before
-/// it was deleted (55), and an idle leader that admitted no voter (1798429791).
-const FOUND: [u64; 4] = [5, 16, 55, 1_798_429_791];
+/// it was deleted (55), a leader that resumed a term whose last entries it had lost (160), and an
+/// idle leader that admitted no voter (1798429791).
+const FOUND: [u64; 5] = [5, 16, 55, 160, 1_798_429_791];
 
 /// Fault-free rounds after which the replicas must have a leader and be equal.
 const HEALING_ROUNDS: usize = 600;
@@ -190,9 +191,9 @@ impl World {
             Event::Pause { who, time } => self.network.pause(self.at(who), time),
             Event::LosePower { who, seed, time } => self.end(self.at(who), Some(seed), time),
             Event::Kill { who, time } => self.end(self.at(who), None, time),
-            Event::Stall { who, time } => {
+            Event::Stall { who, takes_writes, time } => {
                 let at = self.at(who);
-                self.hosts[at].stall(time);
+                self.hosts[at].stall(takes_writes, time);
             }
             Event::Jump { who, time } => {
                 let at = self.at(who);
@@ -244,7 +245,7 @@ impl World {
     /// Advances time, and lets every process do its pending work.
     async fn pass(&mut self, round: &Round) {
         self.network.advance(round.time);
-        self.hosts.iter_mut().for_each(|host| host.advance(round.time));
+        self.hosts.iter_mut().for_each(|host| host.advance(round.time, &self.meta));
         self.meta.hear();
         self.calm().await;
         self.read().await;

@@ -38,6 +38,8 @@ pub(super) enum Event {
     },
     Stall {
         who: FaultTarget,
+        /// Followers then receive entries that the leader can still lose.
+        takes_writes: bool,
         time: u64,
     },
     Jump {
@@ -67,7 +69,7 @@ impl Event {
             82..84 => Event::LosePower { who, seed, time },
             84..86 => Event::Kill { who, time },
             86..89 => Event::Pause { who, time },
-            89..91 => Event::Stall { who, time },
+            89..91 => Event::Stall { who, takes_writes: seed % 2 == 0, time },
             91..92 => Event::Jump { who, time: time / 20 },
             92..94 => Event::Purge,
             94..97 => Event::Remove(node),
