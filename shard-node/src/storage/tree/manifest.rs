@@ -211,8 +211,8 @@ fn decode_commits(bytes: &[u8]) -> Option<HashMap<TableId, LogIndex>> {
     let archive = sfa::Reader::from_reader(&mut Cursor::new(bytes)).ok()?;
     let Some(section) = archive.toc().section(b"commits") else { return Some(HashMap::new()) };
     let pairs = bytes.get(section.pos() as usize..)?.get(..section.len() as usize)?;
-    let words = pairs.as_chunks().0.iter().copied().map(u64::from_le_bytes);
-    Some(words.clone().step_by(2).zip(words.skip(1).step_by(2).map(LogIndex)).collect())
+    let read = |mut pair: &[u8]| (pair.get_u64_le(), LogIndex(pair.get_u64_le()));
+    Some(pairs.as_chunks::<16>().0.iter().map(|pair| read(pair)).collect())
 }
 
 fn encode(runs: &[Run]) -> io::Result<Vec<u8>> {
