@@ -251,7 +251,7 @@ pub(crate) fn run_command<'a>(
             match result {
                 Err(_) if is_outdated => {
                     checkpoint.restore(session).await?;
-                    rekeys.after_change(session)?;
+                    rekeys.after_change(session);
                     changes.count(session, &command.tables).await?;
                 }
                 Err(error) if error.is_stale => {

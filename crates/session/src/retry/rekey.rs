@@ -29,15 +29,30 @@ const SLOW_ATTEMPT: Duration = Duration::from_secs(1);
 const PATIENT_RETRIES: usize = 5;
 const PATIENCE: Duration = Duration::from_secs(15);
 
+/// Counts retries against `PATIENT_RETRIES` and `PATIENCE`.
+#[derive(Default)]
+struct Patience {
+    n_retries: usize,
+    first_retry: Option<Instant>,
+}
+
+impl Patience {
+    /// Counts a retry. Returns false once both limits are exceeded.
+    fn allows_retry(&mut self) -> bool {
+        self.n_retries += 1;
+        let first = self.first_retry.get_or_insert_with(Instant::now);
+        self.n_retries <= PATIENT_RETRIES || first.elapsed() < PATIENCE
+    }
+}
+
 /// The retry state of a statement. Other transactions change no shard key while it has a pause.
 ///
 /// The first retry runs in a pause. If that is too short, the next one is **pinned**: it opens its
 /// snapshots on all shards in a pause, and may then take any time.
 #[derive(Default)]
 pub(crate) struct RekeyRetries {
-    n_retries: usize,
-    /// The times at which the first and the latest retry began.
-    begun: Option<(Instant, Instant)>,
+    patience: Patience,
+    latest_retry: Option<Instant>,
     is_pinned: bool,
     pause: Option<Turn>,
 }
@@ -91,7 +106,9 @@ impl RekeyRetries {
         mut error: PgError,
     ) -> Result<(), PgError> {
         self.is_pinned |= self.pause.take().is_some() || self.was_slow(session);
-        let Some(met) = error.rekey.filter(|_| self.count_retry()) else {
+        self.latest_retry = Some(Instant::now());
+        let may_retry = self.patience.allows_retry() && self.patience.n_retries <= RETRIES_MAX;
+        let Some(met) = error.rekey.filter(|_| may_retry) else {
             error.is_stale = false;
             return Err(error);
         };
@@ -100,29 +117,21 @@ impl RekeyRetries {
         Ok(())
     }
 
-    /// Prepares another attempt after a row has changed before it was locked.
-    pub fn after_change(&mut self, session: &Session) -> Result<(), PgError> {
-        if self.begun.is_none() {
-            return Ok(());
+    /// Prepares another attempt after a row has changed before it was locked. `ChangedRows` limits
+    /// those attempts.
+    pub fn after_change(&mut self, session: &Session) {
+        if self.latest_retry.is_some() {
+            // A fast attempt would lose the race for a moving row while it opens its snapshots.
+            (self.is_pinned, self.pause) = (self.was_slow(session), None);
+            self.latest_retry = Some(Instant::now());
         }
-        // A fast attempt would lose the race for a moving row while it opens its snapshots.
-        (self.is_pinned, self.pause) = (self.was_slow(session), None);
-        if self.count_retry() { Ok(()) } else { Err(concurrent_update()) }
     }
 
     fn was_slow(&self, session: &Session) -> bool {
         let n_micros = || (now_micros() - session.reads().statement_micros).unsigned_abs();
         let time =
-            self.begun.map_or_else(|| Duration::from_micros(n_micros()), |it| it.1.elapsed());
+            self.latest_retry.map_or_else(|| Duration::from_micros(n_micros()), |it| it.elapsed());
         time > SLOW_ATTEMPT
-    }
-
-    /// Returns false if the statement must fail instead.
-    fn count_retry(&mut self) -> bool {
-        let now = Instant::now();
-        let first = self.begun.map_or(now, |it| it.0);
-        (self.n_retries, self.begun) = (self.n_retries + 1, Some((first, now)));
-        self.n_retries <= if now - first < PATIENCE { RETRIES_MAX } else { PATIENT_RETRIES }
     }
 }
 
@@ -132,9 +141,9 @@ impl RekeyRetries {
 /// changes its shard key, and no read needs to meet those commits.
 #[derive(Default)]
 pub(crate) struct ChangedRows {
-    n_retries: usize,
-    /// The time at which the first retry began, and the horizon of the latest.
-    begun: Option<(Instant, Ticket)>,
+    patience: Patience,
+    /// The horizon at which the latest retry began.
+    horizon: Ticket,
 }
 
 impl ChangedRows {
@@ -145,9 +154,8 @@ impl ChangedRows {
         tables: &BTreeSet<Oid>,
     ) -> Result<(), PgError> {
         let cluster = session.gateway.store.cluster().clone();
-        let (first, horizon) = self.begun.unwrap_or((Instant::now(), Ticket(0)));
-        (self.n_retries, self.begun) = (self.n_retries + 1, Some((first, cluster.rekey_horizon())));
-        if self.n_retries <= PATIENT_RETRIES || first.elapsed() < PATIENCE {
+        let horizon = std::mem::replace(&mut self.horizon, cluster.rekey_horizon());
+        if self.patience.allows_retry() {
             return Ok(());
         }
         let catalog = session.catalog();
