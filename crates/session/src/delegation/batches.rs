@@ -44,7 +44,7 @@ fn leading(
     let is_fit = |it: &Arc<Prepared>| {
         PreparedPlan::of(it).is_ok_and(|plan| {
             // Only a statement that runs alone converts its parameters to their domains.
-            plan.access.declared.domains.is_empty() && fits(plan) && plan.access.check(&env).is_ok()
+            plan.access.declared.domains.is_empty() && fits(plan) && plan.access.passes(&env)
         })
     };
     current.take_while(is_fit).collect()

@@ -112,7 +112,7 @@ async fn delegate(
         }
         if !bound.last().is_some_and(|last| Arc::ptr_eq(last, &prepared)) {
             let may_send = can_travel(&prepared, plan)
-                && plan.access.check(&session.environment()).is_ok()
+                && plan.access.passes(&session.environment())
                 && is_due(session, plan);
             may_spread = may_spread && is_independent(session, plan);
             if !may_send || is_spread && !may_spread {

@@ -78,6 +78,16 @@ impl Access {
             let warning = Notice { severity: "WARNING", code, message, detail: None, hint };
             env.functions.keep_new_notice(warning);
         }
+        self.authorize(env)
+    }
+
+    /// Returns true if `check` would neither fail nor warn.
+    pub fn passes(&self, env: &Environment<'_>) -> bool {
+        self.doubtful_calls.is_empty() && self.authorize(env).is_ok()
+    }
+
+    /// Like `check`, without the warnings.
+    pub fn authorize(&self, env: &Environment<'_>) -> Result<(), PgError> {
         let outdated = env.reads.snapshot().map(|it| (it, env.catalog()));
         let Some((snapshot, catalog)) = outdated.filter(|it| it.1.newest.is_some()) else {
             return self.denial.clone().map_or(Ok(()), Err);

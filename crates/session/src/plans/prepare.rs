@@ -526,7 +526,7 @@ pub(crate) fn with_unlocked_identities(
     let PreparedPlan { plan: bound, access, .. } = PreparedPlan::of(&locking).ok()?;
     let is_same = access.read == plan.access.read
         && !access.has_subplans()
-        && access.check(env).is_ok()
+        && access.authorize(env).is_ok()
         && !access.hides_rows(&env.catalog());
     let locking = bound.query().filter(|it| is_same && it.bound.locking.len() == 1)?;
     let mut query = locking.with_identities(locking.bound.clone());
