@@ -370,20 +370,9 @@ impl Client {
         self.run(name, parameters, binary)
     }
 
-    /// Sends Bind and Execute for each named statement without parameters, then one Sync.
-    pub fn prepared_pipeline(&mut self, names: &[String]) -> Result<Reply> {
-        for name in names {
-            self.put(Bind::new(None, Some(name.clone()), vec![], vec![], vec![]))?;
-            self.put(Execute::new(None, 0))?;
-        }
-        self.put(Sync::new())?;
-        self.flush()?;
-        self.until_ready()
-    }
-
-    /// Sends Bind and Execute of a named statement for each row of text values, then one Sync.
-    pub fn pipelined(&mut self, name: &str, rows: &[&[&str]]) -> Result<Reply> {
-        for row in rows {
+    /// Sends Bind and Execute for each named statement with its text values, then one Sync.
+    pub fn prepared_pipeline(&mut self, runs: &[(&str, &[&str])]) -> Result<Reply> {
+        for &(name, row) in runs {
             let values = row.iter().map(|it| Some(Bytes::copy_from_slice(it.as_bytes()))).collect();
             self.put(Bind::new(None, Some(name.to_owned()), vec![], values, vec![]))?;
             self.put(Execute::new(None, 0))?;

@@ -39,7 +39,7 @@ pub struct Statement {
     pub prepared_micros: i64,
     /// Number of times it was bound. The plan does not depend on the parameters.
     pub runs: i64,
-    /// The domains that PREPARE declared, by parameter. The plan has their base types.
+    /// The domains that PREPARE declared, by parameter, for `pg_prepared_statements`.
     pub domains: Vec<Option<Oid>>,
 }
 

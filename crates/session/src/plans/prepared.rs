@@ -14,7 +14,7 @@ use cortex_session_api::{
     statement::{Execution, Prepared},
 };
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    Datum, ScalarExpr, SqlType, TypeMod,
     value::{row_type::RowTypeId, text},
 };
 use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
@@ -96,10 +96,8 @@ pub(crate) async fn executed(
             arguments.len()
         )));
     }
-    let (arguments, eval) = (
-        bind_arguments(&session.environment(), &prepared, &statement.domains, arguments)?,
-        session.eval_context(),
-    );
+    let arguments = bind_arguments(&session.environment(), &prepared, arguments)?;
+    let eval = session.eval_context();
     let values = evaluate_all(session, &arguments, &[], &[], &eval).await?;
     Ok((prepared, values))
 }
@@ -114,7 +112,9 @@ pub(crate) async fn with_prepared_query(
     let execute = table.as_query.as_ref().and_then(|source| marks::executed(&source.query));
     let Some((name, arguments)) = execute else { return Ok(None) };
     let (prepared, values) = executed(session, &name, &arguments).await?;
-    let query = match &*PreparedPlan::of(&prepared)?.parsed.ast {
+    let plan = PreparedPlan::of(&prepared)?;
+    let values = in_domains(session, plan, &values).await?;
+    let query = match &*plan.parsed.ast {
         Ast::Sql(statement) => match &**statement {
             ast::Statement::Query(query) => Some(query.clone()),
             _ => None,
@@ -163,32 +163,31 @@ fn cast_name(catalog: &Catalog, ty: TypeMod) -> String {
     defined().unwrap_or_else(|| in_quotes(ty.ty.catalog_name()))
 }
 
-/// Binds the arguments of EXECUTE, cast to the parameters' types.
+/// Binds the arguments of EXECUTE, cast to the parameters' types. `in_domains` checks their domains.
 fn bind_arguments(
     env: &Environment<'_>,
     prepared: &Prepared,
-    domains: &[Option<Oid>],
     arguments: &[Expr],
 ) -> Result<Vec<ScalarExpr>, PgError> {
     let namespace = env.namespace();
     let eval = env.eval_context();
-    let sql = PreparedPlan::of(prepared)?.parsed.sql.clone();
+    let plan = PreparedPlan::of(prepared)?;
     let mut binder = Binder::for_principal(
         env.settings.principal(),
         &namespace,
         &eval.settings,
-        sql,
+        plan.parsed.sql.clone(),
         Vec::new(),
     );
     let mut values = Vec::with_capacity(arguments.len());
     for (index, (argument, ty)) in arguments.iter().zip(&prepared.parameters).enumerate() {
         let (ty, row) = (TypeMod::plain(*ty), prepared.rows.get(&index).copied());
-        let domain = domains.get(index).copied().flatten();
+        let domain = plan.access.declared.domains.get(&index).copied();
         let base = domain.and_then(|it| namespace.catalog.types.get(&it)).map(|it| it.sql_type());
         let target = Target { column: "parameter", ty: row.or(base).unwrap_or(ty) };
         let bound = binder.bind_assignment(argument, &Scope::empty(), Clause::Values, target)?;
-        let bound = binder.as_domain(bound, domain, Clause::Values)?;
-        // A statement receives a value of a named row type as text.
+        // A statement receives a value of a named row type as text, which no later check can read.
+        let bound = binder.as_domain(bound, row.and(domain), Clause::Values)?;
         let bound = binder.coerce(bound, ty, CastContext::Explicit)?;
         binder.check_requirements()?;
         let Some(scalar) = bound.to_row_scalar() else {

@@ -56,6 +56,15 @@ impl Binder<'_> {
             self.namespace.catalog.type_by_oid(domain).map_or(-1, |it| it.sql_type().typmod);
         let target = Target { column: "parameter", ty: TypeMod { ty, typmod } };
         let value = self.assign(TypedExpr::new(Kind::Parameter(0), ty), target)?;
+        self.domain_check(value, domain)
+    }
+
+    /// Returns an expression that checks the first parameter against a domain.
+    pub fn bind_domain_check(&mut self, ty: TypeMod, domain: Oid) -> Result<ScalarExpr, PlanError> {
+        self.domain_check(TypedExpr::new(Kind::Parameter(0), ty), domain)
+    }
+
+    fn domain_check(&mut self, value: TypedExpr, domain: Oid) -> Result<ScalarExpr, PlanError> {
         self.as_domain(value, Some(domain), Clause::Values)?.to_row_scalar().ok_or_else(|| {
             PlanError::new(PlanErrorKind::Internal, "the check of a domain is not scalar")
         })

@@ -30,7 +30,7 @@ fn outcome(client: &mut Client, sql: &str) -> Result<String> {
             for (name, sql) in names.iter().zip(statements) {
                 client.prepare(name, sql, &[])?;
             }
-            client.prepared_pipeline(&names)
+            client.prepared_pipeline(&Vec::from_iter(names.iter().map(|it| (&it[..], &[][..]))))
         }
     };
     let shown = match reply {

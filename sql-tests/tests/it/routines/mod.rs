@@ -92,12 +92,35 @@ fn parameter_of_a_domain_is_converted_and_checked() -> Result<()> {
             Err(error) => error.code().map(str::to_owned),
         };
         ensure!(found.as_deref() == Some(expected), "{ty} {value:?}: {found:?}");
+        client.simple(&format!("PREPARE p{at} ({ty}) AS SELECT $1 AS v"))?;
+        let execute =
+            format!("EXECUTE p{at} ({})", value.map_or("NULL".into(), |it| format!("'{it}'")));
+        for sql in [format!("CREATE TABLE t{at} AS {execute}; TABLE t{at}"), execute] {
+            let found = outcome(&mut client, &sql);
+            ensure!(found == expected, "{ty}: {sql}: {found}");
+        }
     }
     let pos = oid(&mut client, "pos").parse()?;
     client.prepare("insert", "INSERT INTO t VALUES ($1)", &[pos])?;
-    let error = client.pipelined("insert", &[&["1"], &["2"], &["-3"], &["4"]]).err();
+    let runs = [&["1"], &["2"], &["-3"], &["4"]].map(|row| ("insert", &row[..]));
+    let error = client.prepared_pipeline(&runs).err();
     ensure!(error.as_ref().and_then(|it| it.code()) == Some("23514"), "{error:?}");
     ensure!(outcome(&mut client, "SELECT count(*) FROM t") == "0");
+    Ok(())
+}
+
+#[test]
+fn execute_checks_the_domain_of_an_argument_once() -> Result<()> {
+    let server = CortexServer::start(1)?;
+    let mut client = server.connect()?;
+    client.simple(
+        "CREATE FUNCTION is_fine(int) RETURNS bool LANGUAGE plpgsql
+            AS $$ BEGIN RAISE NOTICE 'checked'; RETURN true; END $$;
+         CREATE DOMAIN fine AS int CHECK (is_fine(VALUE));
+         PREPARE p (fine) AS SELECT $1",
+    )?;
+    ensure!(outcome(&mut client, "EXECUTE p (1)") == "1");
+    ensure!(client.notices == ["checked"], "{:?}", client.notices);
     Ok(())
 }
 

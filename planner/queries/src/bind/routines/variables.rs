@@ -311,15 +311,6 @@ impl Binder<'_> {
         };
         Some((value.to_row_scalar()?, ty))
     }
-
-    /// Returns an expression that checks the first parameter against a domain.
-    pub fn bind_domain_check(&mut self, ty: TypeMod, domain: Oid) -> Result<ScalarExpr, PlanError> {
-        let checked =
-            self.as_domain(TypedExpr::new(Kind::Parameter(0), ty), Some(domain), Clause::Values)?;
-        checked.to_row_scalar().ok_or_else(|| {
-            PlanError::new(PlanErrorKind::Internal, "the check of a domain is not scalar")
-        })
-    }
 }
 
 /// Drops the modifier of an anonymous row type, which is valid only within one statement.
