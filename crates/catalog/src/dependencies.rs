@@ -243,7 +243,7 @@ impl Graph {
         }
         if let Some(DomainCast { domain, value }) = DomainCast::of(expr) {
             // The constraints inside the cast have their edges from the domain.
-            self.add(dependent, Kind::Normal, [Object::Type(Oid(domain.0 & !1))]);
+            self.add(dependent, Kind::Normal, [Object::Type(UserType::element_oid(domain))]);
             return self.add_expression(dependent, value);
         }
         self.add(dependent, Kind::Normal, collation_node(named_collation(expr)));
@@ -553,7 +553,7 @@ fn required_index(catalog: &Catalog, key: &ForeignKeyDescriptor) -> Option<Oid> 
 
 /// Returns the object that defines a type, unless the type is built in.
 pub fn type_object(ty: TypeMod, domain: Option<Oid>) -> Option<Object> {
-    domain.map(|it| Object::Type(Oid(it.0 & !1))).or_else(|| user_type(ty))
+    domain.map(|it| Object::Type(UserType::element_oid(it))).or_else(|| user_type(ty))
 }
 
 /// Returns the routine that a call's signature names.

@@ -84,6 +84,18 @@ pub struct DomainCheck {
 }
 
 impl UserType {
+    /// Returns the OID of the array type of a user's type. An array type is its own.
+    #[doc(hidden)]
+    pub fn array_oid(oid: Oid) -> Oid {
+        Oid(oid.0 | 1)
+    }
+
+    /// Returns the OID of a user's type, given that of the type or of its array type.
+    #[doc(hidden)]
+    pub fn element_oid(oid: Oid) -> Oid {
+        Oid(oid.0 & !1)
+    }
+
     /// Returns `pg_enum.enumsortorder` of the value at a position.
     pub fn sort_order(&self, position: usize) -> f32 {
         self.sort_orders.get(position).copied().unwrap_or(position as f32 + 1.0)
@@ -164,7 +176,7 @@ impl Catalog {
 
     /// Returns the type with this OID, or the element type if the OID is that of an array type.
     pub fn type_by_oid(&self, oid: Oid) -> Option<&Arc<UserType>> {
-        self.types.get(&Oid(oid.0 & !1))
+        self.types.get(&UserType::element_oid(oid))
     }
 
     /// Returns the domains that constrain a domain or an array of a domain, innermost first.
@@ -189,8 +201,9 @@ impl Catalog {
     /// Resolves a type OID from a client to a built-in or user-defined type.
     pub fn sql_type(&self, oid: u32) -> Option<SqlType> {
         let users = || {
-            let ty = self.type_by_oid(Oid(oid))?.sql_type().ty;
-            if oid.is_multiple_of(2) { Some(ty) } else { ty.array() }
+            let found = self.type_by_oid(Oid(oid))?;
+            let ty = found.sql_type().ty;
+            if found.oid.0 == oid { Some(ty) } else { ty.array() }
         };
         SqlType::from_oid(oid).or_else(users)
     }

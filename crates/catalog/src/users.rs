@@ -83,7 +83,7 @@ impl Index {
         // The graph leaves out a domain that is missing in this version, but another may have it.
         let columns = catalog.tables.get(&record).into_iter().flat_map(|table| &table.columns);
         let parent = catalog.types.get(&record).and_then(|ty| ty.domain()?.over);
-        uses.extend(columns.filter_map(|it| it.domain).chain(parent).map(|it| Oid(it.0 & !1)));
+        uses.extend(columns.filter_map(|it| it.domain).chain(parent).map(UserType::element_oid));
         self.used_by.extend(uses.iter().map(|used| (*used, record)));
         if !uses.is_empty() {
             self.uses.insert(record, uses);

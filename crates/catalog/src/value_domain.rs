@@ -1,10 +1,10 @@
 //! The domain of a value, which its base type does not show.
 
-use cortex_shard_api::Oid;
+use cortex_shard_api::{Oid, value::row_type::RowTypeId};
 use serde::{Deserialize, Serialize};
 
 use self::ValueDomain::{Base, Of, Unknown};
-use super::Catalog;
+use super::{Catalog, UserType};
 
 /// The domain that PostgreSQL would give a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ use super::Catalog;
 pub enum ValueDomain {
     /// The value has its base type.
     Base,
-    /// A domain, or an array of one. The array has the domain's OID plus one.
+    /// A domain, or an array of one (`UserType::array_oid`).
     Of(Oid),
     /// The source of the value records only base types. A call that depends on the domain then
     /// fails or warns, so a missing rule causes no silent wrong call.
@@ -35,8 +35,8 @@ impl ValueDomain {
     pub fn array(self, is_array: bool) -> ValueDomain {
         match self {
             // A domain over an array has no array type here.
-            Of(oid) if is_array && oid.0.is_multiple_of(2) => Unknown,
-            Of(oid) => Of(Oid(oid.0 | 1)),
+            Of(oid) if is_array && oid == UserType::element_oid(oid) => Unknown,
+            Of(oid) => Of(UserType::array_oid(oid)),
             other => other,
         }
     }
@@ -54,6 +54,27 @@ impl ValueDomain {
 }
 
 impl Catalog {
+    /// Returns the domain of a field of a named row type.
+    #[doc(hidden)]
+    pub fn field_domain(&self, row: RowTypeId, index: usize) -> Option<ValueDomain> {
+        if self.types.is_empty() {
+            return Some(Base);
+        }
+        let declared = match row {
+            RowTypeId::Composite(oid) => {
+                self.types.get(&oid)?.composite()?.live().nth(index)?.1.domain
+            }
+            RowTypeId::Relation(oid) => {
+                let Some(table) = self.tables.get(&oid) else {
+                    return self.view_domain(oid, index);
+                };
+                let (at, _) = table.descriptor.live_columns().nth(index)?;
+                table.columns.get(at).and_then(|it| it.domain)
+            }
+        };
+        Some(declared.into())
+    }
+
     /// Returns the domain of a view's column, or `None` if the relation is no view.
     #[doc(hidden)]
     pub fn view_domain(&self, relation: Oid, position: usize) -> Option<ValueDomain> {

@@ -314,7 +314,10 @@ impl Ddl<'_> {
     pub(crate) fn column_with_field_of(&self, domain: Oid) -> Option<(String, String)> {
         let has_field = |ty: TypeMod| {
             let fields = RowTypeId::of(ty).and_then(|id| self.catalog.row_fields(id));
-            fields.into_iter().flatten().any(|it| it.domain.is_some_and(|it| it.0 & !1 == domain.0))
+            fields
+                .into_iter()
+                .flatten()
+                .any(|it| it.domain.map(UserType::element_oid) == Some(domain))
         };
         self.catalog.tables.values().map(|it| &it.descriptor).find_map(|table| {
             let (_, column) = table

@@ -138,12 +138,13 @@ impl DdlBinder for PrincipalBinder<'_> {
         let keyspace = &namespace.keyspace;
         expand(&mut query, &Context { namespace, keyspace, parameters: &[], source: "" })?;
         let change = Change::creating(namespace, self.settings);
-        let SpelledOut { sql, relations, uses, unresolved, .. } = change.query(&query)?;
+        let SpelledOut { sql, relations, uses, unresolved, doubtful_calls, .. } =
+            change.query(&query)?;
         let bound = BoundQuery {
             columns,
             collated: bound.collated,
             domains,
-            doubtful_calls: binder.routines.doubtful_calls,
+            doubtful_calls,
             relations,
             uses,
             sql,

@@ -2,7 +2,7 @@
 
 use cortex_functions::registry;
 use cortex_planner::catalog::{
-    Catalog, deparse, dependencies::Object, describe::Describer, edit::class,
+    Catalog, UserType, deparse, dependencies::Object, describe::Describer, edit::class,
     naming::split_qualified,
 };
 use cortex_shard_api::{Datum, Oid, SqlType, ValueError, ValueErrorKind};
@@ -147,11 +147,10 @@ fn user_type_by_name(session: &dyn SessionInfo, name: &str) -> Result<Option<Oid
             catalog.type_by_name(schema.oid, name).map(|ty| ty.oid)
         })
     };
-    let array_of = |oid: Oid| Oid(oid.0 + 1);
     if is_array {
-        return Ok(by_name(last).map(array_of));
+        return Ok(by_name(last).map(UserType::array_oid));
     }
-    let element = || last.strip_prefix('_').and_then(by_name).map(array_of);
+    let element = || last.strip_prefix('_').and_then(by_name).map(UserType::array_oid);
     Ok(by_name(last).or_else(element))
 }
 

@@ -39,7 +39,7 @@ fn pg_type(source: &Source<'_>, rows: &mut Rows) -> Result<(), ValueError> {
                 ('d', cortex_functions::registry::category(base))
             }
         };
-        let array = Oid(ty.oid.0 + 1);
+        let array = UserType::array_oid(ty.oid);
         let functions = match kind {
             'd' => DOMAIN_IN,
             'c' => ("record_in", "record_out"),
@@ -97,7 +97,7 @@ fn push(catalog: &Catalog, ty: &UserType, rows: &mut Rows, shape: Shape) {
             oid(ty.composite().filter(|_| !is_array).map_or(Oid::INVALID, |it| it.relation)),
         ),
         ("typelem", oid(if is_array { ty.oid } else { Oid::INVALID })),
-        ("typarray", oid(if has_array { Oid(ty.oid.0 + 1) } else { Oid::INVALID })),
+        ("typarray", oid(if has_array { UserType::array_oid(ty.oid) } else { Oid::INVALID })),
         ("typinput", procedure(shape.functions.0)),
         ("typoutput", procedure(shape.functions.1)),
         ("typalign", letter(facts.align)),

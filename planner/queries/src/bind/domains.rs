@@ -8,35 +8,11 @@ use std::borrow::Borrow;
 
 pub(crate) use cortex_catalog::ValueDomain;
 use cortex_catalog::ValueDomain::{Base, Of, Unknown};
-use cortex_shard_api::{
-    TypeMod,
-    value::row_type::{RowTypeId, RowTypes},
-};
+use cortex_functions::registry;
+use cortex_shard_api::{TypeMod, value::row_type::RowTypeId};
 use sqlparser::ast::{Expr, Value};
 
 use super::{Binder, TypedExpr, names::ScopeRelation, typed::Kind};
-
-/// Polymorphic functions and operators whose result has the type of an array argument, or of its
-/// elements. The rules for mixed arguments are not modelled.
-const RETURN_THEIR_ARRAYS: [&str; 17] = [
-    "||",
-    "_pg_expandarray",
-    "array_append",
-    "array_cat",
-    "array_larger",
-    "array_prepend",
-    "array_remove",
-    "array_replace",
-    "array_reverse",
-    "array_sample",
-    "array_shuffle",
-    "array_smaller",
-    "array_sort",
-    "max",
-    "min",
-    "nullif",
-    "trim_array",
-];
 
 impl TypedExpr {
     pub(crate) fn with_domain(self, domain: impl Into<ValueDomain>) -> TypedExpr {
@@ -84,12 +60,7 @@ impl Binder<'_> {
 
     /// Returns the domain of a field, or `None` if the row type has no name.
     pub(crate) fn field_domain(&self, row: TypeMod, index: usize) -> Option<ValueDomain> {
-        let (catalog, id) = (&self.namespace.catalog, RowTypeId::of(row)?);
-        if catalog.types.is_empty() {
-            return Some(Base);
-        }
-        let declared = || Some(catalog.row_fields(id)?.get(index)?.domain.into());
-        catalog.view_domain(id.owner(), index).or_else(declared)
+        self.namespace.catalog.field_domain(RowTypeId::of(row)?, index)
     }
 
     /// Gives the columns of a view their domains. The table that stands for a view has none.
@@ -119,7 +90,9 @@ impl Binder<'_> {
             "first_value" | "last_value" | "nth_value" | "any_value" => first.domain,
             "array_agg" | "array_fill" => first.array_domain(),
             "unnest" => self.element_domain(first.domain),
-            _ if RETURN_THEIR_ARRAYS.contains(&name) && args().any(is_array) => Unknown,
+            // PostgreSQL's rules for a mix of domains and base types are not modelled.
+            "nullif" | "_pg_expandarray" if args().any(is_array) => Unknown,
+            _ if args().any(is_array) && registry::returns_its_array(name) => Unknown,
             _ => Base,
         }
     }

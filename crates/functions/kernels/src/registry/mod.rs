@@ -349,6 +349,21 @@ pub fn is_window_function(name: &str) -> bool {
     facts().named(name).any(|p| p.kind == Kind::Window)
 }
 
+/// True if a function or operator of this name takes any array, and returns its type or that of its
+/// elements.
+#[doc(hidden)]
+pub fn returns_its_array(name: &str) -> bool {
+    let facts = facts();
+    let operators = facts.operators_by_name.get(name).into_iter().flatten();
+    let behind =
+        operators.map(|at| &facts.procedures[facts.by_oid[&facts.operators[*at].function]]);
+    let is_array = |it: &ArgType| matches!(it, ArgType::AnyArray | ArgType::AnyCompatibleArray);
+    facts
+        .named(name)
+        .chain(behind)
+        .any(|it| it.returns.is_polymorphic() && it.args.iter().any(is_array))
+}
+
 /// Chooses an aggregate or window function. `count(*)` has no arguments; ordered-set aggregates have their direct arguments and
 /// then what WITHIN GROUP orders.
 pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> Result<ResolvedAggregate, ResolveError> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cortex_functions::registry::{self, ArgType, CastContext, Form, RoutineCall};
 use cortex_shard_api::{
-    Datum, Oid, ScalarExpr, SqlType, TypeMod,
+    Datum, ScalarExpr, SqlType, TypeMod,
     value::row_type::{RowField, RowTypeId},
 };
 use cortex_sql_parser::marks::variadic_array;
@@ -123,7 +123,7 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
         }
         let (is_element, domain) = (spread == Some(place), passed[place].ty.domain());
         form.types.push(if is_element { ty.variadic_element() } else { ty });
-        form.domains.push(domain.map(|it| if is_element { Oid(it.0 & !1) } else { it }));
+        form.domains.push(domain.map(|it| if is_element { UserType::element_oid(it) } else { it }));
         places.push(place);
     }
     let is_complete =
@@ -293,7 +293,7 @@ impl Binder<'_> {
         let chosen = match routines.is_empty() && schema.is_none() {
             true => None,
             false => self
-                .best_candidate((schema.as_deref(), &last), candidates, &args)
+                .best_candidate((schema.as_deref(), &last), candidates, &args, &exact)
                 .map_err(|it| it.at(position))?,
         };
         if is_doubtful && !chosen.as_ref().is_some_and(|it| may_match(&it.form, &args)) {
@@ -336,21 +336,22 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves the overloads of a name. Returns `None` if a built-in function must take the call.
+    /// Resolves the overloads of a name. `exact` is the form of `args`. Returns `None` if a built-in
+    /// function must take the call.
     fn best_candidate(
         &self,
         (schema, name): (Option<&str>, &str),
         mut candidates: Vec<Candidate>,
         args: &[Argument],
+        exact: &Form,
     ) -> Result<Option<Candidate>, PlanError> {
         let (values, is_stored) = (|| args.iter().map(|it| &it.value), self.definition().is_some());
-        let exact = form_of(values());
         // No built-in function has a parameter of a domain.
         let has_exact_domains = exact.has_domains()
             && knows_domains(values())
-            && candidates.iter().any(|it| it.form == exact);
+            && candidates.iter().any(|it| it.form == *exact);
         if has_exact_domains {
-            candidates.retain(|it| it.form == exact);
+            candidates.retain(|it| it.form == *exact);
         }
         if is_stored {
             // The arguments of a stored call may be cast only to the base types of its parameters.
