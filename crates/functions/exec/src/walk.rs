@@ -54,6 +54,9 @@ pub trait WalkPlan: Sized {
     /// Calls [`LogicalPlan::transform_up_with_subqueries`].
     fn rewrite_up_with_subqueries(self, each: impl FnMut(Self) -> Changed<Self>) -> Changed<Self>;
 
+    /// Calls [`LogicalPlan::map_subqueries`].
+    fn rewrite_subqueries(self, each: impl FnMut(Self) -> Changed<Self>) -> Changed<Self>;
+
     /// Calls [`LogicalPlan::map_expressions`].
     fn rewrite_expressions(self, each: impl FnMut(Expr) -> Changed<Expr>) -> Changed<Self>;
 }
@@ -99,5 +102,6 @@ impl WalkPlan for Plan {
     erased!(walk_expressions, Plan::apply_expressions, Plan, reads Expr);
     erased!(rewrite_down_with_subqueries, Plan::transform_down_with_subqueries, Plan, changes Plan);
     erased!(rewrite_up_with_subqueries, Plan::transform_up_with_subqueries, Plan, changes Plan);
+    erased!(rewrite_subqueries, Plan::map_subqueries, Plan, changes Plan);
     erased!(rewrite_expressions, Plan::map_expressions, Plan, changes Expr);
 }

@@ -77,6 +77,9 @@ pub mod streamed_search;
 mod subquery;
 mod subquery_filters;
 
+/// Optimization of deeply nested subqueries.
+mod deep_subqueries;
+
 /// Scalar subqueries in a branch of CASE or COALESCE.
 mod conditional_subquery;
 

@@ -16,7 +16,7 @@ use datafusion::{
 
 use super::{
     constant_keys::ConstantKeys,
-    engine_error,
+    deep_subqueries, engine_error,
     equal_calls::EqualCalls,
     filter_pushdown::FilterPushdown,
     held_conditions::{HoldConditions, KeepWhole},
@@ -77,15 +77,20 @@ fn apply_rules(
 ) -> Result<LogicalPlan, DataFusionError> {
     let parts = Parts::of(&plan)?;
     let rules = state.optimizers().iter().filter(|rule| parts.may_need(rule.name()));
+    let is_deep = parts.subqueries && deep_subqueries::is_deep(&plan)?;
+    let run = |optimizer: &Optimizer, plan, state: &SessionState| match is_deep {
+        true => deep_subqueries::optimize(optimizer, plan, state),
+        false => optimizer.optimize(plan, state, |_, _| {}),
+    };
     if !tables_read(&plan).is_empty() {
-        return Optimizer::with_rules(rules.cloned().collect()).optimize(plan, state, |_, _| {});
+        return run(&Optimizer::with_rules(rules.cloned().collect()), plan, state);
     }
     let rules = rules.filter(|rule| FOR_CATALOGS.contains(&rule.name()));
     let optimizer = Optimizer::with_rules(rules.cloned().collect());
     let mut state = state.clone();
     state.config_mut().options_mut().optimizer.max_passes = 1;
     for _ in 0..PASSES_MAX {
-        plan = optimizer.optimize(plan, &state, |_, _| {})?;
+        plan = run(&optimizer, plan, &state)?;
         if !parts.subqueries || !is_correlated(&plan)? {
             break;
         }

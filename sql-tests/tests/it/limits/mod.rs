@@ -6,6 +6,7 @@ mod budget;
 mod controls;
 mod interrupts;
 mod memory;
+mod nesting;
 pub(crate) mod spilling;
 
 use std::{

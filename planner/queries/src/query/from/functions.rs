@@ -16,10 +16,11 @@ use crate::{
     bind::{
         Binder, Clause, Scope,
         names::fold_ident,
-        routines::call::Callee,
+        routines::call::{BoundArguments, Callee, Chosen},
         stands_alone,
         typed::{Kind, TypedExpr},
     },
+    catalog::routines::DeclaredType,
     query::{
         PlanColumn, Relational, engine_error, expr::function_name as function_of, set_returning,
     },
@@ -203,10 +204,44 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds a function that reads no other item of FROM.
+    pub(super) fn function_item(&mut self, factor: &TableFactor) -> Result<FromItem, PlanError> {
+        let (function, scope) = (self.table_function(factor)?, Scope::empty());
+        let callee = self.table_callee(&function, &scope)?;
+        if let Callee::Routine(chosen) = &callee
+            && let Some(item) = self.inlined_function(&function, chosen)?
+        {
+            return Ok(item);
+        }
+        let calls = self.calls_of(&function, callee, &scope)?;
+        self.unnest_calls(None, calls, &function, false)
+    }
+
     /// The function's calls: one, or one for each array of `unnest(a, b)`.
     pub(crate) fn bind_table_calls(
         &mut self,
         function: &TableFunction<'_>,
+        scope: &Scope,
+    ) -> Result<Vec<TypedExpr>, PlanError> {
+        let callee = self.table_callee(function, scope)?;
+        self.calls_of(function, callee, scope)
+    }
+
+    fn table_callee(
+        &mut self,
+        function: &TableFunction<'_>,
+        scope: &Scope,
+    ) -> Result<Callee, PlanError> {
+        match function.call {
+            Some((name, args)) => self.choose_callee(name, args, scope, Clause::FromFunction),
+            None => Ok(Callee::BuiltIn(BoundArguments::default())),
+        }
+    }
+
+    fn calls_of(
+        &mut self,
+        function: &TableFunction<'_>,
+        callee: Callee,
         scope: &Scope,
     ) -> Result<Vec<TypedExpr>, PlanError> {
         if let Some(call) = function.keyword_call {
@@ -221,39 +256,24 @@ impl Binder<'_> {
             }
             return Ok(calls);
         }
-        let callee = (function.call)
-            .map(|(name, args)| self.choose_callee(name, args, scope, Clause::FromFunction))
-            .transpose()?;
-        if let Some(Callee::Cast(value)) = callee {
-            refuse_nested_sets(std::slice::from_ref(&value))?;
-            return Ok(vec![value]);
-        } else if let Some(Callee::Routine(chosen)) = callee {
-            self.routines.expected_row = self.defined_row(function.alias)?;
-            let is_named = matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.typmod >= 0);
-            if self.routines.expected_row.is_some()
-                && (is_named || chosen.routine.returns_outputs())
-            {
-                return Err(PlanError::new(
-                    PlanErrorKind::Syntax,
-                    "a column definition list is redundant for a function that declares its columns",
-                ));
+        let mut known = match callee {
+            Callee::BuiltIn(known) => known,
+            Callee::Routine(chosen) => return Ok(vec![self.table_routine(function, chosen)?]),
+            Callee::Cast(value) => {
+                refuse_nested_sets(std::slice::from_ref(&value))?;
+                return Ok(vec![value]);
             }
-            let call = self.call_routine(chosen, Clause::FromFunction)?;
-            if call.ty == SqlType::Record.into() {
-                return Err(PlanError::new(
-                    PlanErrorKind::Syntax,
-                    "a column definition list is required for functions returning \"record\"",
-                ));
-            }
-            return Ok(vec![call]);
-        }
+        };
         let written = function.args.as_ref().map_err(PlanError::clone)?;
         if let Some(records) = self.json_records(&function.name, written, function.alias)? {
             return Ok(vec![self.bind_json_objects(&records, scope)?]);
         }
         let args = written
             .iter()
-            .map(|arg| self.bind_expr(arg, scope, Clause::FromFunction))
+            .map(|arg| match known.take(arg) {
+                Some(bound) => Ok(bound),
+                None => self.bind_expr(arg, scope, Clause::FromFunction),
+            })
             .collect::<Result<Vec<_>, _>>()?;
         refuse_nested_sets(&args)?;
         // Each array of `unnest(a, b)` is a call of its own.
@@ -280,6 +300,31 @@ impl Binder<'_> {
             }
         };
         Ok(vec![call.with_domain(domain)])
+    }
+
+    /// Binds the call of a user's function.
+    fn table_routine(
+        &mut self,
+        function: &TableFunction<'_>,
+        chosen: Chosen,
+    ) -> Result<TypedExpr, PlanError> {
+        self.routines.expected_row = self.defined_row(function.alias)?;
+        let is_named =
+            matches!(chosen.routine.returns, DeclaredType::Value(ty, _) if ty.typmod >= 0);
+        if self.routines.expected_row.is_some() && (is_named || chosen.routine.returns_outputs()) {
+            return Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                "a column definition list is redundant for a function that declares its columns",
+            ));
+        }
+        let call = self.call_routine(chosen, Clause::FromFunction)?;
+        if call.ty == SqlType::Record.into() {
+            return Err(PlanError::new(
+                PlanErrorKind::Syntax,
+                "a column definition list is required for functions returning \"record\"",
+            ));
+        }
+        Ok(call)
     }
 
     /// A relation of the calls' rows; with `left`, for each of its rows.
@@ -423,21 +468,20 @@ impl Binder<'_> {
     }
 
     /// Binds a user's function as its query, if it can be inlined.
-    pub(super) fn inlined_function(
+    fn inlined_function(
         &mut self,
         function: &TableFunction<'_>,
-        scope: &Scope,
+        chosen: &Chosen,
     ) -> Result<Option<FromItem>, PlanError> {
         let is_plain = !function.ordinality
             && function.alias.is_none_or(|it| it.columns.iter().all(|it| it.data_type.is_none()));
-        let Some((name, args)) = function.call.filter(|_| is_plain) else { return Ok(None) };
-        let Some(chosen) = self.choose_routine(name, args, scope, Clause::FromFunction)? else {
+        if !is_plain {
             return Ok(None);
-        };
-        let Some(mut rows) = self.inline_set(&chosen)? else { return Ok(None) };
+        }
+        let Some(mut rows) = self.inline_set(chosen)? else { return Ok(None) };
         let shown =
             function.alias.map_or_else(|| function.name.clone(), |alias| fold_ident(&alias.name));
-        let is_scalar = !matches!(chosen.routine.returns, crate::catalog::routines::DeclaredType::Value(ty, _) if ty.ty == SqlType::Record)
+        let is_scalar = !matches!(chosen.routine.returns, DeclaredType::Value(ty, _) if ty.ty == SqlType::Record)
             && rows.columns.len() == 1;
         if is_scalar && chosen.routine.outputs().all(|it| it.name.is_none()) {
             rows.columns[0].name.clone_from(&shown);

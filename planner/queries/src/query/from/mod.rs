@@ -242,14 +242,7 @@ impl Binder<'_> {
             }
             TableFactor::Table { args: Some(_), .. }
             | TableFactor::Function { .. }
-            | TableFactor::UNNEST { .. } => {
-                let function = self.table_function(factor)?;
-                if let Some(item) = self.inlined_function(&function, &Scope::empty())? {
-                    return Ok(item);
-                }
-                let calls = self.bind_table_calls(&function, &Scope::empty())?;
-                self.unnest_calls(None, calls, &function, false)
-            }
+            | TableFactor::UNNEST { .. } => self.function_item(factor),
             other => Err(PlanError::unsupported(
                 format!("{other} in FROM is not supported"),
                 "FROM takes tables, views, subqueries, joins and calls of functions.",
