@@ -12,6 +12,13 @@ use super::{
 const ROW_ERRORS: [&str; 8] =
     ["21000", "23502", "23503", "23505", "23514", "27000", "42501", "P0001"];
 
+/// Errors of a row that CortexDB finds before it looks up the keys of the earlier rows.
+const EARLY_ERRORS: [&str; 2] = ["23502", "23514"];
+
+/// Fails if a row of `tail` violates its foreign key.
+const CHECK_REFERENCES: &str = "DO $$ BEGIN ASSERT NOT EXISTS (
+    SELECT id, k FROM tail WHERE k IS NOT NULL EXCEPT SELECT id, k FROM head); END $$";
+
 pub struct Difference {
     /// `rows`, `calls` or the two SQLSTATEs.
     kind: String,
@@ -26,6 +33,8 @@ pub struct Run {
     pub difference: Option<Difference>,
     /// False if PostgreSQL could not parse or bind a statement.
     pub is_valid: bool,
+    /// True after an accepted difference. The sessions then have different rows.
+    has_diverged: bool,
     pub n_steps: usize,
     pub n_statements: u64,
     pub n_failed: u64,
@@ -55,7 +64,11 @@ impl Pair {
         for step in &case.steps {
             run.n_steps += 1;
             run.n_statements += u64::from(step.is_counted);
-            if !self.step(step, &mut run)? {
+            let has_succeeded = self.step(step, &mut run)?;
+            if run.has_diverged {
+                break;
+            }
+            if !has_succeeded {
                 run.n_failed += u64::from(step.is_counted);
                 self.recover(&mut run)?;
             }
@@ -86,7 +99,10 @@ impl Pair {
         run.script.push(format!("{};{protocol}", render(&step.template)));
         let expected = self.reference.run(step).with_context(|| run.script.join("\n"))?;
         let found = self.subject.run(step).with_context(|| run.script.join("\n"))?;
-        run.difference = difference(&expected, &found, step.is_ordered);
+        run.has_diverged = may_precede_cascade(step, &expected, &found)
+            && self.subject.execute(CHECK_REFERENCES).is_ok();
+        run.difference =
+            difference(&expected, &found, step.is_ordered).filter(|_| !run.has_diverged);
         match &expected {
             Outcome::Done { calls, .. } => run.n_calls += calls.len() as u64,
             Outcome::Failed { code, .. } => {
@@ -97,6 +113,15 @@ impl Pair {
     }
 }
 
+/// PostgreSQL checks an unchanged foreign key if the transaction has written its row before. If
+/// another part of WITH changes the referenced key, that check fails before the cascade runs.
+fn may_precede_cascade(step: &Step, expected: &Outcome, found: &Outcome) -> bool {
+    let is_check = |message: &str| message.starts_with("insert or update on table \"tail\"");
+    matches!(expected, Outcome::Failed { message, .. } if is_check(message))
+        && matches!(found, Outcome::Done { .. })
+        && render(&step.template).starts_with("WITH")
+}
+
 fn difference(expected: &Outcome, found: &Outcome, is_ordered: bool) -> Option<Difference> {
     let differ = |kind: &str, show: fn(&Outcome) -> String| {
         let (expected, found) = (show(expected), show(found));
@@ -105,6 +130,7 @@ fn difference(expected: &Outcome, found: &Outcome, is_ordered: bool) -> Option<D
     match [code(expected), code(found)] {
         [None, None] => differ("rows", result).or_else(|| differ("calls", calls)),
         [Some(a), Some(b)] if a == b => None,
+        [Some("23505"), Some(found)] if EARLY_ERRORS.contains(&found) => None,
         [Some(a), Some(b)] if !is_ordered && [a, b].iter().all(|it| ROW_ERRORS.contains(it)) => {
             None
         }
