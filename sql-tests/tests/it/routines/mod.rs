@@ -114,13 +114,13 @@ fn execute_checks_the_domain_of_an_argument_once() -> Result<()> {
     let server = CortexServer::start(1)?;
     let mut client = server.connect()?;
     client.simple(
-        "CREATE FUNCTION is_fine(int) RETURNS bool LANGUAGE plpgsql
-            AS $$ BEGIN RAISE NOTICE 'checked'; RETURN true; END $$;
-         CREATE DOMAIN fine AS int CHECK (is_fine(VALUE));
-         PREPARE p (fine) AS SELECT $1",
+        "CREATE SEQUENCE n_checks;
+         CREATE DOMAIN counted AS int CHECK (nextval('n_checks') > 0);
+         PREPARE p (counted) AS SELECT $1",
     )?;
     ensure!(outcome(&mut client, "EXECUTE p (1)") == "1");
-    ensure!(client.notices == ["checked"], "{:?}", client.notices);
+    let n_checks = outcome(&mut client, "SELECT currval('n_checks')");
+    ensure!(n_checks == "1", "{n_checks} checks");
     Ok(())
 }
 
