@@ -43,6 +43,7 @@ use super::{
     effects::has_effects,
     engine_error,
     finish::{ARRIVAL, row_number},
+    plan_size::may_copy,
     project,
     set_returning::with_terms_below_sets,
     volatile::is_volatile_plan,
@@ -110,8 +111,9 @@ struct Pushed {
 }
 
 impl Binder<'_> {
-    /// Decorrelates a subquery, or returns `None` if it has an unsupported operator. References to
-    /// queries outside `outer` remain. A volatile subquery needs a `key` that identifies each outer row.
+    /// Decorrelates a subquery, or returns `None` if it has an unsupported operator or the result
+    /// would be too large. References to queries outside `outer` remain. A volatile subquery needs a
+    /// `key` that identifies each outer row.
     pub(super) fn dependent(
         &mut self,
         outer: &LogicalPlan,
@@ -135,6 +137,9 @@ impl Binder<'_> {
         }
         if super::volatile::reads_recursion(source_of(outer, &named)) {
             // DataFusion can read the rows of the previous step only once.
+            return Ok(None);
+        }
+        if !may_copy(source_of(outer, &named), subquery)? {
             return Ok(None);
         }
         let exprs: Vec<Expr> = named

@@ -79,6 +79,7 @@ mod subquery_filters;
 
 /// Optimization of deeply nested subqueries.
 mod deep_subqueries;
+mod plan_size;
 
 /// Scalar subqueries in a branch of CASE or COALESCE.
 mod conditional_subquery;

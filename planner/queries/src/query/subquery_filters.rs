@@ -26,7 +26,9 @@ use super::{
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
-    filtered, project,
+    filtered,
+    plan_size::may_repeat,
+    project,
     subplan::run_keys_first,
     volatile::{computed_once, is_open, is_volatile_plan},
 };
@@ -184,8 +186,10 @@ impl Binder<'_> {
                     (false, None) => condition.clone(),
                 };
                 let inner = subquery.plan.as_ref().clone();
-                if is_open(&inner) && (rows_vary(&inner)? || is_volatile_plan(&inner)?) {
-                    // The two joins below would see different rows.
+                if is_open(&inner) && (rows_vary(&inner)? || is_volatile_plan(&inner)?)
+                    || !may_repeat(&inner)?
+                {
+                    // The two joins below would see different rows, or make the plan too large.
                     let row = self.quantified_row(inner, condition, all)?;
                     let (joined, value) =
                         self.join_dependent(plan, &row, asked.unwrap_or(&Asked::default()))?;
