@@ -24,6 +24,7 @@ use datafusion::{
 };
 
 use super::{
+    correlated::take_aggregate,
     dependent::{further_out, outer_columns},
     engine_error,
     expr::lower_all,
@@ -57,10 +58,12 @@ pub(super) fn needs_its_branch(subquery: &SubqueryExpr) -> bool {
         && !is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
 
-/// True for a subquery without outer values that can fail for bad input or in a user's function.
+/// True for a subquery without outer values that can fail for bad input, in a user's function, or
+/// because a scalar subquery inside it has several rows.
 pub(crate) fn is_constant_and_can_fail(subquery: &SubqueryExpr) -> bool {
+    let can_fail = |expr: &Expr| can_refuse(expr) || has_call(expr, &is_routine);
     subquery.outer.is_empty()
-        && has_expression(subquery, &|expr| can_refuse(expr) || has_call(expr, &is_routine))
+        && (has_expression(subquery, &can_fail) || has_inner_row_count_check(subquery))
         && outer_columns(&subquery.plan).is_empty()
         && !is_volatile_plan(&subquery.plan).unwrap_or(true)
 }
@@ -85,21 +88,33 @@ fn differs_by_row(subquery: &SubqueryExpr) -> bool {
 /// Returns how many scalar subqueries in a correlated subquery, itself included, can fail with
 /// more than one row.
 pub(super) fn row_count_checks(subquery: &SubqueryExpr) -> usize {
-    let is_check = |expr: &&Expr| {
-        let call = (*expr).clone().unalias();
-        matches!(call, Expr::AggregateFunction(call) if call.func.name() == "single_value")
-    };
-    let mut n_checks = 0;
     let is_value = matches!(subquery.kind, SubqueryKind::Scalar | SubqueryKind::Array);
-    if is_value && !subquery.outer.is_empty() {
-        let walked = any_node(&subquery.plan, &mut |plan| {
-            if let LogicalPlan::Aggregate(aggregate) = plan {
-                n_checks += aggregate.aggr_expr.iter().filter(is_check).count();
-            }
-            Ok(false)
-        });
-        debug_assert!(walked.is_ok(), "counting cannot fail");
+    if is_value && !subquery.outer.is_empty() { count_checks(&subquery.plan) } else { 0 }
+}
+
+/// True if the subquery has such a check besides that of its own rows.
+fn has_inner_row_count_check(subquery: &SubqueryExpr) -> bool {
+    match take_aggregate(&subquery.plan) {
+        Ok(Some((_, own))) if own.aggr_expr.iter().any(is_row_count_check) => {
+            count_checks(&subquery.plan) > 1
+        }
+        _ => !matches!(subquery.kind, SubqueryKind::Field(_)) && count_checks(&subquery.plan) > 0,
     }
+}
+
+fn is_row_count_check(call: &Expr) -> bool {
+    matches!(call.clone().unalias(), Expr::AggregateFunction(it) if it.func.name() == "single_value")
+}
+
+fn count_checks(plan: &LogicalPlan) -> usize {
+    let mut n_checks = 0;
+    let walked = any_node(plan, &mut |node| {
+        if let LogicalPlan::Aggregate(aggregate) = node {
+            n_checks += aggregate.aggr_expr.iter().filter(|it| is_row_count_check(it)).count();
+        }
+        Ok(false)
+    });
+    debug_assert!(walked.is_ok(), "counting cannot fail");
     n_checks
 }
 

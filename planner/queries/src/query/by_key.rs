@@ -21,7 +21,9 @@ use datafusion::{
 };
 
 use super::{
-    correlated::{outer_to_plain, substitute, take_aggregate, take_projections},
+    correlated::{
+        has_correlated_subquery, outer_to_plain, substitute, take_aggregate, take_projections,
+    },
     dependent::further_out,
     engine_error, filtered,
     optimizer::is_subquery,
@@ -57,7 +59,7 @@ impl Binder<'_> {
         let value = substitute(value, &[(column.clone(), only)].into())?;
         let mut found = Found::default();
         let Some(rows) = found.take(&rows)? else { return Ok(None) };
-        if is_volatile(&value) || !self.has_one_row(&found) {
+        if is_volatile(&value) || has_correlated_subquery(&value) || !self.has_one_row(&found) {
             return Ok(None);
         }
         // Give the columns unique names, and mark each row.

@@ -196,7 +196,19 @@ fn has_row_for_nothing(plan: &LogicalPlan) -> bool {
 /// True if a nested subquery may reference a column computed from the outer row. Decorrelation
 /// replaces that column by the outer one, which would leave the reference dangling.
 fn gives_outer_to_subquery(plan: &LogicalPlan) -> bool {
-    let asks = |expr: &Expr| {
+    let has_subquery =
+        |plan: &LogicalPlan| Ok(plan.expressions().iter().any(has_correlated_subquery));
+    let computes = |plan: &LogicalPlan| {
+        let LogicalPlan::Projection(projection) = plan else { return Ok(false) };
+        Ok(projection.expr.iter().any(Expr::contains_outer))
+    };
+    plan.exists(computes).unwrap_or(true) && plan.exists(has_subquery).unwrap_or(true)
+}
+
+/// True if a subquery in the expression references a row. `substitute` does not rename such a
+/// reference.
+pub(super) fn has_correlated_subquery(expr: &Expr) -> bool {
+    let is_correlated = |expr: &Expr| {
         Ok(match expr {
             Expr::ScalarSubquery(it) => !it.outer_ref_columns.is_empty(),
             Expr::Exists(it) => !it.subquery.outer_ref_columns.is_empty(),
@@ -204,14 +216,7 @@ fn gives_outer_to_subquery(plan: &LogicalPlan) -> bool {
             _ => false,
         })
     };
-    let has_subquery = |plan: &LogicalPlan| {
-        Ok(plan.expressions().iter().any(|expr| expr.exists(asks).unwrap_or(true)))
-    };
-    let computes = |plan: &LogicalPlan| {
-        let LogicalPlan::Projection(projection) = plan else { return Ok(false) };
-        Ok(projection.expr.iter().any(Expr::contains_outer))
-    };
-    plan.exists(computes).unwrap_or(true) && plan.exists(has_subquery).unwrap_or(true)
+    expr.exists(is_correlated).unwrap_or(true)
 }
 
 /// Pulled-up columns lose their qualifiers, so two with the same name would be confused.
@@ -288,7 +293,10 @@ impl Binder<'_> {
             return Ok(None);
         }
         let (input, substitutions) = take_projections(&aggregate.input)?;
-        if computes_over_outer(&input) || splits_distinct_rows(&input, false) {
+        if computes_over_outer(&input)
+            || splits_distinct_rows(&input, false)
+            || substitutions.values().chain([&value]).any(has_correlated_subquery)
+        {
             return Ok(None);
         }
         let mut pull_up = PullUpCorrelatedExpr::new();

@@ -237,14 +237,18 @@ impl Binder<'_> {
     }
 
     /// Rewrites a volatile expression to run after a sort, in row order. Its columns pass through
-    /// the sort under fresh names.
+    /// the sort under fresh names, and so do the values of subqueries that reference them.
     pub(super) fn behind_sort(
         &mut self,
         expr: Expr,
         carried: &mut Vec<Expr>,
     ) -> Result<Expr, PlanError> {
         expr.transform(|expr| {
-            let Expr::Column(_) = &expr else { return Ok(Transformed::no(expr)) };
+            match &expr {
+                Expr::Column(_) => {}
+                Expr::ScalarSubquery(it) if !it.outer_ref_columns.is_empty() => {}
+                _ => return Ok(Transformed::no(expr)),
+            }
             let name = self.fresh("carried");
             carried.push(expr.alias(&name));
             Ok(Transformed::yes(Expr::Column(Column::from_name(name))))

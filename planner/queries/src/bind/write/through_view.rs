@@ -59,23 +59,24 @@ impl Binder<'_> {
         Ok(scope)
     }
 
-    /// Returns row number `index` of consecutive rows of the table. Subqueries need `is_qualified`,
-    /// or their own columns of the same name hide the row's columns in the plan.
+    /// Returns row number `index` of consecutive rows of the table. `is_shown`: a plan may show the
+    /// row under its name, which no later scan can then have.
     pub(super) fn row_at(
         &mut self,
         target: &WriteTarget,
         alias: Option<&str>,
         index: usize,
-        is_qualified: bool,
+        is_shown: bool,
     ) -> Result<TargetRow, PlanError> {
         let descriptor = &target.table.descriptor;
-        let qualifier = is_qualified.then(|| self.qualifier(alias.unwrap_or(&descriptor.name)));
+        // Without a qualifier, the columns of a subquery would hide those of the same name.
+        let name = if is_shown { alias.unwrap_or(&descriptor.name) } else { "#target" };
+        let qualifier = self.qualifier(name);
         let offset = index * descriptor.columns.len();
         let own_alias = alias.filter(|_| target.views.is_empty());
-        let mut table =
-            table_relation(&target.table, own_alias, index, offset, qualifier.as_deref());
+        let mut table = table_relation(&target.table, own_alias, index, offset, Some(&qualifier));
         self.add_view_domains(&mut table);
-        if let Some(qualifier) = qualifier.filter(|_| !target.views.is_empty()) {
+        if !target.views.is_empty() {
             // A view may select system columns that the statement does not use.
             table.hidden = of_scan(self.named_system_columns(), &table.name, index, &qualifier);
         }
