@@ -7,14 +7,14 @@ use std::{convert::Infallible, ops::ControlFlow, sync::Arc};
 use cortex_errors::{PgError, SqlState};
 use cortex_functions::registry::CastContext;
 use cortex_planner::bind::{Binder, Clause, Scope, ddl::DdlCommand, types::Target};
-use cortex_planner::catalog::{Catalog, dependencies::type_object};
+use cortex_planner::catalog::{Catalog, UserType, dependencies::type_object};
 use cortex_session_api::{
     names::{Names, Statement, no_statement},
     parse::{Ast, Parsed, ParsedText, parse_type},
     statement::{Execution, Prepared},
 };
 use cortex_shard_api::{
-    Datum, ScalarExpr, SqlType, TypeMod,
+    Datum, Oid, ScalarExpr, SqlType, TypeMod,
     value::{row_type::RowTypeId, text},
 };
 use cortex_sql_parser::{in_quotes, marks, parse_expr, quote_literal, walk};
@@ -133,7 +133,8 @@ pub(crate) async fn with_prepared_query(
         let is_null = matches!(value, Datum::Null);
         let literal = if is_null { "NULL".to_owned() } else { quote_literal(&written) };
         let ty = prepared.rows.get(&index).copied().unwrap_or(TypeMod::plain(*ty));
-        constants.push(parse_expr(&format!("{literal}::{}", cast_name(&catalog, ty)))?);
+        let name = cast_name(&catalog, ty, plan.access.declared.domains.get(&index).copied());
+        constants.push(parse_expr(&format!("{literal}::{name}"))?);
     }
     let ControlFlow::Continue(()) = walk::expressions_mut(&mut query, |expr| {
         if let Expr::Value(value) = expr
@@ -153,11 +154,12 @@ pub(crate) async fn with_prepared_query(
 }
 
 /// Returns the name of a type in a cast.
-fn cast_name(catalog: &Catalog, ty: TypeMod) -> String {
+fn cast_name(catalog: &Catalog, ty: TypeMod, domain: Option<Oid>) -> String {
     let defined = || {
-        let object = catalog.securable(type_object(ty, None)?.owner())?;
+        let object = catalog.securable(type_object(ty, domain)?.owner())?;
         let schema = in_quotes(&catalog.schemas.get(&object.schema?)?.name);
-        let brackets = if ty.ty.element().is_some() { "[]" } else { "" };
+        let is_array = domain.map_or(ty.ty.element().is_some(), |it| it == UserType::array_oid(it));
+        let brackets = if is_array { "[]" } else { "" };
         Some(format!("{schema}.{}{brackets}", in_quotes(object.name)))
     };
     defined().unwrap_or_else(|| in_quotes(ty.ty.catalog_name()))

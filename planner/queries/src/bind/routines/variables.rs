@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use cortex_functions::registry::CastContext;
 use cortex_shard_api::{
-    Oid, ScalarExpr, SqlType, TypeMod, collation::Collation, value::row_type::RowField,
+    Oid, ScalarExpr, SqlType, TypeMod,
+    collation::Collation,
+    value::row_type::{RowField, RowTypeId},
 };
 use cortex_sql_parser::{
     ddl::routine::TypeName,
@@ -74,12 +76,27 @@ impl Binder<'_> {
     /// Returns the domain of a variable. One that takes its type from elsewhere may have lost it.
     fn variable_domain(&self, slot: Slot, recorded: Option<Oid>) -> ValueDomain {
         let program = self.variables().filter(|it| it.scope.is_some()).map(|it| &it.program);
-        let is_written = program.is_some_and(|it| match it.variables[slot].ty {
-            Declared::Parameter => !it.is_polymorphic,
+        let is_known = recorded.is_some() || program.is_some_and(|it| self.is_declared(it, slot));
+        if is_known { recorded.into() } else { ValueDomain::Unknown }
+    }
+
+    /// True if the declaration of a variable would give it any domain that its type has.
+    fn is_declared(&self, program: &Program, mut slot: Slot) -> bool {
+        while let Declared::LikeVariable(source) = program.variables[slot].ty {
+            slot = source;
+        }
+        match &program.variables[slot].ty {
+            Declared::Parameter => !program.is_polymorphic,
             Declared::Type(TypeName::BuiltIn(_) | TypeName::Named(_)) => true,
+            Declared::Type(TypeName::OfColumn(parts)) => {
+                let [schemas @ .., relation, _] = &parts[..] else { return false };
+                let schema = schemas.last().map(String::as_str);
+                let row = self.namespace.declared_type(schema, relation, false).ok().flatten();
+                let row = row.and_then(|it| RowTypeId::of(it.0));
+                row.is_some_and(|it| !self.namespace.catalog.views.contains_key(&it.owner()))
+            }
             _ => false,
-        });
-        if is_written || recorded.is_some() { recorded.into() } else { ValueDomain::Unknown }
+        }
     }
 
     fn variable_value(&mut self, slot: Slot) -> Result<TypedExpr, PlanError> {
