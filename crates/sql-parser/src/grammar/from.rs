@@ -273,7 +273,11 @@ fn function(
         }
         _ => None,
     };
-    if is_unnest && let Some(array_exprs) = args.iter().map(array).collect() {
+    // With one argument it is an ordinary call, which a user's function can take.
+    if is_unnest
+        && args.len() != 1
+        && let Some(array_exprs) = args.iter().map(array).collect()
+    {
         let (with_offset, with_offset_alias) = (false, None);
         return TableFactor::UNNEST {
             alias,

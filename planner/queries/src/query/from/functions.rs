@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use cortex_functions::registry::is_routine;
 use cortex_shard_api::{SqlType, TypeMod};
 use cortex_sql_parser::marks;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Spanned,
-    TableAlias, TableFactor,
+    DataType, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName,
+    Spanned, TableAlias, TableFactor,
 };
 
-use super::FromItem;
+use super::{FromItem, json_records::defines_json_columns};
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
@@ -108,6 +109,17 @@ fn refuse_nested_sets(args: &[TypedExpr]) -> Result<(), PlanError> {
         "set-returning functions must appear at top level of FROM",
     )
     .at(nested.position))
+}
+
+/// Returns the names and types of a column definition list. A stored view also names the column of
+/// WITH ORDINALITY there, without a type.
+pub(super) fn definitions(alias: Option<&TableAlias>) -> impl Iterator<Item = (String, &DataType)> {
+    let columns = alias.into_iter().flat_map(|it| &it.columns);
+    columns.map_while(|it| Some((fold_ident(&it.name), it.data_type.as_ref()?)))
+}
+
+fn calls_routine(call: &TypedExpr) -> bool {
+    matches!(&call.kind, Kind::Call { call, .. } if is_routine(&call.signature))
 }
 
 /// Returns one function of `ROWS FROM`.
@@ -232,9 +244,18 @@ impl Binder<'_> {
         function: &TableFunction<'_>,
         scope: &Scope,
     ) -> Result<Callee, PlanError> {
-        match function.call {
-            Some((name, args)) => self.choose_callee(name, args, scope, Clause::FromFunction),
-            None => Ok(Callee::BuiltIn(BoundArguments::default())),
+        let built_in = || Ok(Callee::BuiltIn(BoundArguments::default()));
+        let Some((name, args)) = function.call else { return built_in() };
+        match self.choose_callee(name, args, scope, Clause::FromFunction) {
+            // Overload resolution does not know these built-in functions.
+            Err(error)
+                if error.kind == PlanErrorKind::UndefinedFunction
+                    && name.0.len() == 1
+                    && defines_json_columns(&function.name) =>
+            {
+                built_in()
+            }
+            callee => callee,
         }
     }
 
@@ -357,11 +378,11 @@ impl Binder<'_> {
             set_returning::expand(self, input, &calls, function.ordinality, outer, &shown, true)?;
         // A function that returns one column names it after the alias.
         let scalar_columns = columns.len() - usize::from(function.ordinality);
-        let records = self.json_records(
-            &function.name,
-            function.args.as_deref().unwrap_or_default(),
-            function.alias,
-        )?;
+        let args = function.args.as_deref().unwrap_or_default();
+        let records = match single && calls_routine(&calls[0]) {
+            true => None,
+            false => self.json_records(&function.name, args, function.alias)?,
+        };
         let fields = match single && scalar_columns == 1 {
             true => self.result_fields(&columns[0], function.alias)?,
             false => None,
@@ -441,7 +462,9 @@ impl Binder<'_> {
             let mut own: Vec<PlanColumn> = rest.by_ref().take(width).collect();
             let ty = own.first().map(|it| it.ty).filter(|_| width == 1);
             let args = listed.args.as_deref().unwrap_or_default();
-            if let Some(records) = self.json_records(&listed.name, args, None)? {
+            if !calls_routine(call)
+                && let Some(records) = self.json_records(&listed.name, args, None)?
+            {
                 plan = self.json_members(plan, &mut own, &records)?;
             } else if let [only] = &mut own[..] {
                 match self.result_fields(only, None)? {
@@ -496,14 +519,10 @@ impl Binder<'_> {
     /// Returns a row of NULLs with the fields of a column definition list.
     fn defined_row(&mut self, alias: Option<&TableAlias>) -> Result<Option<TypedExpr>, PlanError> {
         let mut fields = Vec::new();
-        for column in alias.into_iter().flat_map(|it| &it.columns) {
-            // A stored view also names the column of WITH ORDINALITY, without a type.
-            let Some(ty) = &column.data_type else { break };
+        for (name, ty) in definitions(alias) {
             // The modifier is applied when the fields are read.
-            fields.push((
-                fold_ident(&column.name),
-                crate::bind::routines::signature::unmodified(self.named_type(ty)?.0),
-            ));
+            fields
+                .push((name, crate::bind::routines::signature::unmodified(self.named_type(ty)?.0)));
         }
         let template = cortex_shard_api::value::record::build(
             fields.iter().map(|(name, ty)| (name.as_str(), ty.ty, &cortex_shard_api::Datum::Null)),

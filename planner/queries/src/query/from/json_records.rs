@@ -14,9 +14,10 @@ use datafusion::{
 };
 use sqlparser::ast::{Expr, TableAlias, Value};
 
+use super::functions::definitions;
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, Clause, Scope, TypedExpr, names::fold_ident, typed::Kind, types::Target},
+    bind::{Binder, Clause, Scope, TypedExpr, typed::Kind, types::Target},
     query::{PlanColumn, expr::lower, project, set_returning::plan_column},
 };
 
@@ -31,6 +32,11 @@ pub(super) struct JsonRecords<'f> {
     /// The document is an array of objects, not one.
     is_set: bool,
     columns: Vec<Field>,
+}
+
+/// True for `json_to_record` and its variants.
+pub(super) fn defines_json_columns(name: &str) -> bool {
+    matches!(name.split_once('_'), Some(("json" | "jsonb", "to_record" | "to_recordset")))
 }
 
 impl Binder<'_> {
@@ -63,12 +69,12 @@ impl Binder<'_> {
             let message = "a column definition list is required for functions returning \"record\"";
             PlanError::new(PlanErrorKind::Syntax, message)
         };
-        let alias = alias.filter(|alias| !alias.columns.is_empty()).ok_or_else(missing)?;
-        let columns = alias.columns.iter().map(|column| {
-            let (ty, domain) = self.named_type(column.data_type.as_ref().ok_or_else(missing)?)?;
-            Ok((fold_ident(&column.name), ty, domain))
+        let columns = definitions(alias).map(|(name, data_type)| {
+            let (ty, domain) = self.named_type(data_type)?;
+            Ok((name, ty, domain))
         });
-        columns.collect()
+        let columns = columns.collect::<Result<Vec<_>, PlanError>>()?;
+        if columns.is_empty() { Err(missing()) } else { Ok(columns) }
     }
 
     /// Returns the columns of `NULL::table`.
