@@ -139,7 +139,9 @@ impl Binder<'_> {
             // DataFusion can read the rows of the previous step only once.
             return Ok(None);
         }
-        if !may_copy(source_of(outer, &named), subquery)? {
+        if !may_copy(source_of(outer, &named), subquery)?
+            && ForEachRow::can_run(subquery).map_err(engine_error)?
+        {
             return Ok(None);
         }
         let exprs: Vec<Expr> = named

@@ -54,6 +54,22 @@ fn nested_comparisons_stop_copying_their_plans() -> Result<()> {
     Ok(())
 }
 
+/// The plan without copies cannot compute such a limit.
+#[test]
+fn large_subquery_takes_its_limit_from_the_outer_row() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    client.simple(SETUP)?;
+    let union = ["SELECT id FROM t"; 40].join(" UNION ALL ");
+    let sql = format!(
+        "SELECT count(*) FROM ({union}) o,
+            LATERAL (SELECT * FROM ({union}) i WHERE i.id <= o.id ORDER BY id LIMIT o.id) s"
+    );
+    let rows = client.simple(&sql)?.text();
+    ensure!(rows == [[Some("240".to_owned())]], "{rows:?}");
+    Ok(())
+}
+
 /// Returns a statement with `n_levels` of `query` around `innermost`. Its own table is `top`.
 fn nested(query: &str, innermost: &str, n_levels: usize) -> String {
     let name = |level| if level == n_levels { "top".to_owned() } else { format!("t{level}") };

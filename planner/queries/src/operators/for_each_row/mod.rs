@@ -67,14 +67,7 @@ impl ForEachRow {
         subquery: LogicalPlan,
         join_type: JoinType,
     ) -> Result<ForEachRow> {
-        let is_counted = |plan: &LogicalPlan| match plan {
-            LogicalPlan::Limit(limit) => [&limit.skip, &limit.fetch]
-                .into_iter()
-                .flatten()
-                .any(|count| count.contains_outer()),
-            _ => false,
-        };
-        if subquery.exists(|plan| Ok(is_counted(plan)))? {
+        if !ForEachRow::can_run(&subquery)? {
             return not_impl_err!("outer references in LIMIT or OFFSET of this subquery");
         }
         let named = subquery.all_out_ref_exprs();
@@ -98,6 +91,18 @@ impl ForEachRow {
         let asked = named.into_iter().map(own).collect();
         let schema = joined(&input, &subquery, join_type)?;
         Ok(ForEachRow { name, input, asked, subquery, join_type, schema, row: None })
+    }
+
+    /// False if a LIMIT or OFFSET of the subquery references an outer row.
+    pub(crate) fn can_run(subquery: &LogicalPlan) -> Result<bool> {
+        let is_counted = |plan: &LogicalPlan| match plan {
+            LogicalPlan::Limit(limit) => [&limit.skip, &limit.fetch]
+                .into_iter()
+                .flatten()
+                .any(|count| count.contains_outer()),
+            _ => false,
+        };
+        Ok(!subquery.exists(|plan| Ok(is_counted(plan)))?)
     }
 
     pub fn into_plan(self) -> LogicalPlan {
