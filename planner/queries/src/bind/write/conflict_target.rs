@@ -72,7 +72,7 @@ impl Binder<'_> {
     ) -> Result<Option<Arbiter>, PlanError> {
         let table = &written.table;
         if let Some(target) = target {
-            let scope = self.row_at(written, None, 0, !written.views.is_empty())?.scope;
+            let scope = self.row_at(written, None, 0)?.scope;
             let mut keys = Vec::with_capacity(target.keys().len());
             for key in target.keys() {
                 let bound = self.bind_expr(key, &scope, Clause::IndexExpression)?;

@@ -1,13 +1,10 @@
 //! RETURNING over the written table's row, and over the rows joined with it.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::sync::Arc;
 
 use cortex_functions::effects::Calls;
 use cortex_shard_api::ScalarExpr;
-use cortex_sql_parser::walk;
-use sqlparser::ast::{
-    Query, SelectItem, SelectItemQualifiedWildcardKind, Visitor, WildcardAdditionalOptions,
-};
+use sqlparser::ast::{SelectItem, SelectItemQualifiedWildcardKind, WildcardAdditionalOptions};
 
 use super::{
     Returning, WriteTarget,
@@ -34,9 +31,7 @@ impl Binder<'_> {
         if items.is_none() && !target.is_checked() {
             return Ok(None);
         }
-        let is_qualified =
-            !target.views.is_empty() || items.into_iter().flatten().any(has_subquery);
-        let row = self.row_at(target, target.alias.as_deref(), 0, is_qualified)?;
+        let row = self.target_row(target)?;
         let checks = if target.is_checked() { &row.checks[..] } else { &[] };
         let scope = self.scope_of_change(items, (&row.scope, Some(0)), returner)?;
         let width = target.table.descriptor.columns.len();
@@ -197,18 +192,6 @@ impl Joined {
         };
         expr.kind = Kind::Column { column: Arc::new(column), level: 0 };
     }
-}
-
-fn has_subquery(item: &SelectItem) -> bool {
-    struct Search;
-    impl Visitor for Search {
-        type Break = ();
-
-        fn pre_visit_query(&mut self, _query: &Query) -> ControlFlow<()> {
-            ControlFlow::Break(())
-        }
-    }
-    walk::visit(item, &mut Search).is_break()
 }
 
 fn is_plain(options: &WildcardAdditionalOptions) -> bool {

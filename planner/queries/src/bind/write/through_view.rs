@@ -35,7 +35,7 @@ pub(crate) struct TargetRow {
 impl Binder<'_> {
     /// Returns the target's row for expressions that run without a query.
     pub(super) fn target_row(&mut self, target: &WriteTarget) -> Result<TargetRow, PlanError> {
-        self.row_at(target, target.alias.as_deref(), 0, !target.views.is_empty())
+        self.row_at(target, target.alias.as_deref(), 0)
     }
 
     /// Returns the scope of ON CONFLICT DO UPDATE: the existing row, then `excluded`.
@@ -55,22 +55,24 @@ impl Binder<'_> {
             return Ok(scope);
         }
         let mut scope = self.target_row(target)?.scope;
-        scope.relations.extend(self.row_at(target, Some("excluded"), 1, true)?.scope.relations);
+        scope.relations.extend(self.row_at(target, Some("excluded"), 1)?.scope.relations);
         Ok(scope)
     }
 
-    /// Returns row number `index` of consecutive rows of the table. `is_shown`: a plan may show the
-    /// row under its name, which no later scan can then have.
+    /// Returns row number `index` of consecutive rows of the table.
     pub(super) fn row_at(
         &mut self,
         target: &WriteTarget,
         alias: Option<&str>,
         index: usize,
-        is_shown: bool,
     ) -> Result<TargetRow, PlanError> {
         let descriptor = &target.table.descriptor;
         // Without a qualifier, the columns of a subquery would hide those of the same name.
-        let name = if is_shown { alias.unwrap_or(&descriptor.name) } else { "#target" };
+        // Only the plan of a view shows the qualifier. Otherwise its name stays free for a scan.
+        let name = match target.views.is_empty() {
+            true => "#target",
+            false => alias.unwrap_or(&descriptor.name),
+        };
         let qualifier = self.qualifier(name);
         let offset = index * descriptor.columns.len();
         let own_alias = alias.filter(|_| target.views.is_empty());
