@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cortex_functions::registry::{self, ArgType, CastContext, Form, RoutineCall};
+use cortex_functions::registry::{self, ArgType, CastContext, Form, ResolveError, RoutineCall};
 use cortex_shard_api::{
     Datum, ScalarExpr, SqlType, TypeMod,
     value::row_type::{RowField, RowTypeId},
@@ -380,8 +380,11 @@ impl Binder<'_> {
         let is_leading =
             |it: &&Candidate| precedes_built_ins(&self.namespace.catalog, path, &it.routine);
         let n_leading = has_built_ins.then(|| candidates.iter().take_while(is_leading).count());
+        let is_positional = args.iter().all(|it| it.name.is_none() && !it.is_variadic);
         match registry::choose_overload_in_path(name, &forms, n_leading, &given) {
             Ok(Some(at)) => Ok(Some(candidates.swap_remove(at))),
+            // The binder itself expands some built-in functions, which the registry does not list.
+            Err(ResolveError::Undefined(_)) if has_built_ins && is_positional => Ok(None),
             Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(name) => {
                 Err(error.into())
             }

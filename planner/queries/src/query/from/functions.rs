@@ -11,7 +11,7 @@ use sqlparser::ast::{
     Spanned, TableAlias, TableFactor,
 };
 
-use super::{FromItem, json_records::defines_json_columns};
+use super::FromItem;
 use crate::{
     PlanError, PlanErrorKind,
     bind::{
@@ -244,18 +244,9 @@ impl Binder<'_> {
         function: &TableFunction<'_>,
         scope: &Scope,
     ) -> Result<Callee, PlanError> {
-        let built_in = || Ok(Callee::BuiltIn(BoundArguments::default()));
-        let Some((name, args)) = function.call else { return built_in() };
-        match self.choose_callee(name, args, scope, Clause::FromFunction) {
-            // Overload resolution does not know these built-in functions.
-            Err(error)
-                if error.kind == PlanErrorKind::UndefinedFunction
-                    && name.0.len() == 1
-                    && defines_json_columns(&function.name) =>
-            {
-                built_in()
-            }
-            callee => callee,
+        match function.call {
+            Some((name, args)) => self.choose_callee(name, args, scope, Clause::FromFunction),
+            None => Ok(Callee::BuiltIn(BoundArguments::default())),
         }
     }
 

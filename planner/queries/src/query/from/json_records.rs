@@ -34,11 +34,6 @@ pub(super) struct JsonRecords<'f> {
     columns: Vec<Field>,
 }
 
-/// True for `json_to_record` and its variants.
-pub(super) fn defines_json_columns(name: &str) -> bool {
-    matches!(name.split_once('_'), Some(("json" | "jsonb", "to_record" | "to_recordset")))
-}
-
 impl Binder<'_> {
     /// `None` for other functions.
     pub(super) fn json_records<'f>(
