@@ -20,6 +20,8 @@ pub mod literals;
 
 mod mixtures;
 
+mod nesting;
+
 pub mod schemas;
 
 mod writes;
@@ -339,7 +341,7 @@ impl Generator {
     }
 
     pub fn statement(&mut self) -> Statement {
-        match self.below(29) {
+        match self.below(30) {
             0..=2 => self.plain(),
             3 | 4 => self.grouped(),
             5 | 6 => self.joined(),
@@ -357,6 +359,7 @@ impl Generator {
             21 | 22 => self.insert(),
             23 | 24 => self.update(),
             25..=27 => self.absent(),
+            28 => self.deeply_nested(),
             _ => self.delete(),
         }
     }
