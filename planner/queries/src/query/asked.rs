@@ -27,7 +27,7 @@ use super::{
     correlated::take_aggregate,
     dependent::{further_out, outer_columns},
     engine_error,
-    expr::lower_all,
+    expr::{lower, lower_all},
     filtered, project,
     volatile::{any_node, is_volatile_plan},
 };
@@ -203,6 +203,11 @@ impl Asked {
     /// Omitting a condition only admits more rows.
     fn add(&mut self, condition: TypedExpr) {
         self.conditions.extend(Some(condition).filter(is_movable));
+    }
+
+    /// Returns the condition of the rows that reach the expression, or `None` if all rows do.
+    pub fn condition(&self) -> Result<Option<Expr>, PlanError> {
+        self.is_conditional().then(|| lower(&TypedExpr::and(self.conditions.clone()))).transpose()
     }
 
     /// Returns the rows of the plan that reach the expression.

@@ -38,6 +38,7 @@ use datafusion::{
 
 use super::{
     arrival_order::depends_on_order,
+    asked::Asked,
     correlated::only_matched,
     distinct_rows,
     effects::has_effects,
@@ -164,16 +165,25 @@ impl Binder<'_> {
         }))
     }
 
-    /// Runs the subquery once per outer row. Used if it cannot become a join.
+    /// Runs the subquery once per outer row that reaches it. Used if it cannot become a join.
     pub(super) fn for_each_row(
         &mut self,
-        outer: LogicalPlan,
+        mut outer: LogicalPlan,
         subquery: LogicalPlan,
         join_type: JoinType,
+        asked: &Asked,
     ) -> Result<LogicalPlan, PlanError> {
         let subquery = self.share_with(subquery, OF_RUN)?;
+        let mut reached = None;
+        if let Some(condition) = asked.condition()? {
+            // In a projection, each term of the condition protects the later ones from an error.
+            let (name, own) = (self.fresh("reached"), outer.schema().columns());
+            outer =
+                project(outer, own.into_iter().map(Expr::Column).chain([condition.alias(&name)]))?;
+            reached = Some(Expr::Column(Column::from_name(name)));
+        }
         let each = ForEachRow::try_new(self.fresh("each"), outer, subquery, join_type);
-        each.map(ForEachRow::into_plan).map_err(engine_error)
+        Ok(each.map_err(engine_error)?.only_where(reached).into_plan())
     }
 
     /// The rows of an inner LATERAL join, if the subquery works row by row.

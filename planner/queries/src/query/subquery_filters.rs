@@ -311,7 +311,7 @@ impl Binder<'_> {
         let (plan, key) = self.steady_for(plan, subquery, asked)?;
         match self.dependent(&asked.rows(&plan)?, subquery, key)? {
             Some(rows) => join_on_domain(plan, rows.plan, &rows.keys, JoinType::Left, None),
-            None => self.for_each_row(plan, subquery.clone(), JoinType::Left),
+            None => self.for_each_row(plan, subquery.clone(), JoinType::Left, asked),
         }
     }
 
@@ -330,7 +330,7 @@ impl Binder<'_> {
                 .and_then(|builder| builder.limit(0, Some(1)))
                 .and_then(|builder| builder.build())
                 .map_err(engine_error)?;
-            let joined = self.for_each_row(plan, any, JoinType::Left)?;
+            let joined = self.for_each_row(plan, any, JoinType::Left, asked)?;
             return Ok((joined, Expr::Column(Column::from_name(own)).is_not_null()));
         };
         let keys = rows.keys.iter().map(|(_, column)| Expr::Column(column.clone()));

@@ -8,7 +8,7 @@ use std::{collections::HashMap, fmt, sync::Arc};
 use cortex_functions::{leaf, lower::OuterRow, operator};
 use datafusion::{
     arrow::{
-        array::{Array, ArrayRef, UInt32Array, new_null_array},
+        array::{Array, ArrayRef, AsArray, UInt32Array, new_null_array},
         compute::{concat, concat_batches, take},
         datatypes::SchemaRef,
         record_batch::{RecordBatch, RecordBatchOptions},
@@ -48,6 +48,8 @@ const REMEMBERED_BYTES_MAX: usize = 16 << 20;
 pub struct ForEachRowSpec {
     /// The correlated values, over the input's rows.
     pub asked: Vec<Arc<dyn PhysicalExpr>>,
+    /// True if the last of `asked` is a condition: the subquery runs only where it is true.
+    pub is_conditional: bool,
     /// The slot from which the subquery reads these values.
     pub row: Arc<OuterRow>,
     /// True if input rows without a subquery row are kept.
@@ -243,6 +245,10 @@ impl Running {
 
     /// Runs the subquery for the correlated values at index `place`.
     async fn run(&mut self, asked: &[ArrayRef], place: usize) -> Result<RecordBatch> {
+        let condition = asked.last().filter(|_| self.each.is_conditional).map(|it| it.as_boolean());
+        if condition.is_some_and(|it| it.is_null(place) || !it.value(place)) {
+            return self.padded(RecordBatch::new_empty(self.subquery.schema()));
+        }
         // A subquery that never waits would otherwise prevent cancellation.
         tokio::task::yield_now().await;
         let values = asked.iter().map(|values| ScalarValue::try_from_array(values, place));
@@ -257,7 +263,11 @@ impl Running {
             memory.try_grow(counter.count_batch(&batch))?;
             rows.push(leaf::rename(&batch, &schema)?);
         }
-        let rows = concat_batches(&schema, &rows)?;
+        self.padded(concat_batches(&schema, &rows)?)
+    }
+
+    /// Returns the subquery's rows, or a row of NULLs if an outer join has none.
+    fn padded(&self, rows: RecordBatch) -> Result<RecordBatch> {
         match rows.num_rows() {
             0 if self.each.is_outer => nothing(&self.each.schema, rows.num_columns()),
             _ => Ok(rows),

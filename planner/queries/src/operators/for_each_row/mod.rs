@@ -50,6 +50,8 @@ pub struct ForEachRow {
     input: LogicalPlan,
     /// The correlated values that the subquery reads.
     asked: Vec<Expr>,
+    /// True if the last of `asked` is a condition: the subquery runs only where it is true.
+    is_conditional: bool,
     subquery: LogicalPlan,
     /// `Inner`, or `Left`, which pads input rows without a subquery row with NULLs.
     join_type: JoinType,
@@ -90,7 +92,24 @@ impl ForEachRow {
         };
         let asked = named.into_iter().map(own).collect();
         let schema = joined(&input, &subquery, join_type)?;
-        Ok(ForEachRow { name, input, asked, subquery, join_type, schema, row: None })
+        let is_conditional = false;
+        Ok(ForEachRow {
+            name,
+            input,
+            asked,
+            is_conditional,
+            subquery,
+            join_type,
+            schema,
+            row: None,
+        })
+    }
+
+    /// Skips the subquery for the input rows that do not satisfy `condition`. They get no rows.
+    pub(crate) fn only_where(mut self, condition: Option<Expr>) -> ForEachRow {
+        self.is_conditional = condition.is_some();
+        self.asked.extend(condition);
+        self
     }
 
     /// False if a LIMIT or OFFSET of the subquery references an outer row.
@@ -238,6 +257,7 @@ impl PartialEq for ForEachRow {
         self.name == other.name
             && self.join_type == other.join_type
             && self.asked == other.asked
+            && self.is_conditional == other.is_conditional
             && self.input == other.input
             && self.subquery == other.subquery
             && row(self) == row(other)
@@ -287,7 +307,9 @@ impl ExtensionPlanner for ForEachRowPlanner {
         let schema = Arc::new(node.schema.as_arrow().clone());
         let is_volatile = node.is_volatile();
         let is_outer = node.join_type == JoinType::Left;
-        let each = exec::ForEachRowSpec { asked, row, is_outer, is_volatile, schema };
+        let is_conditional = node.is_conditional;
+        let each =
+            exec::ForEachRowSpec { asked, is_conditional, row, is_outer, is_volatile, schema };
         Ok(Some(Arc::new(ForEachRowExec::new(Arc::new(each), input.clone(), subquery.clone()))))
     }
 }

@@ -298,10 +298,10 @@ impl Binder<'_> {
                 let condition = predicate.as_ref().map(lower).transpose()?;
                 join_on_domain(left, rows.plan, &rows.keys, join_type, condition)
             }
-            (None, None) => self.for_each_row(left, right, join_type),
+            (None, None) => self.for_each_row(left, right, join_type, &Default::default()),
             (None, Some(predicate)) => {
                 let right = self.filter(right, seen_from_inside(predicate, left.schema()))?;
-                self.for_each_row(left, right, join_type)
+                self.for_each_row(left, right, join_type, &Default::default())
             }
         }
     }
