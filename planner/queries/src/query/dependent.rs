@@ -276,6 +276,8 @@ fn carried(named: &[Column], rows: &LogicalPlan) -> Vec<Column> {
 pub(super) fn checked(count: &Expr, clause: &'static str) -> Expr {
     match count {
         Expr::Literal(..) => count.clone(),
+        // The count differs by row, and the row may be one that a later condition excludes.
+        _ if count.contains_outer() => count.clone(),
         _ => row_count(count.clone(), clause),
     }
 }
@@ -547,10 +549,7 @@ impl Push<'_, '_> {
             datafusion::arrow::datatypes::DataType::Int64,
         );
         let zero = || lit(0_i64);
-        let count = |count: &Expr, clause| match count.contains_outer() {
-            true => self.replace(count.clone(), &input.domain),
-            false => Ok(checked(count, clause)),
-        };
+        let count = |count: &Expr, clause| self.replace(checked(count, clause), &input.domain);
         let skip = match limit.skip.as_deref() {
             Some(skip) => coalesce(vec![count(skip, "OFFSET")?, zero()]),
             None => zero(),

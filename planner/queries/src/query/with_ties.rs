@@ -8,6 +8,7 @@ use std::sync::Arc;
 use datafusion::{
     arrow::datatypes::DataType,
     common::Column,
+    functions::core::expr_fn::coalesce,
     functions_window::{rank::rank_udwf, row_number::row_number_udwf},
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection, cast, lit},
 };
@@ -44,14 +45,14 @@ pub(super) fn with_ties(
     let mut terms = Vec::new();
     let mut before = number(&rank);
     if let Some(offset) = offset {
-        let offset = checked(offset, "OFFSET");
+        let offset = coalesce(vec![checked(offset, "OFFSET"), lit(0_i64)]);
         terms.push(number(&place).gt(offset.clone()));
         before = before - offset;
     }
     let limit = checked(limit, "LIMIT");
     // Rows after the offset may tie with a row before it.
-    terms.push(limit.clone().gt(lit(0_i64)));
-    terms.push(before.lt_eq(limit));
+    let is_within = limit.clone().gt(lit(0_i64)).and(before.lt_eq(limit.clone()));
+    terms.push(limit.is_null().or(is_within));
     let ranked = LogicalPlanBuilder::window_plan(Arc::unwrap_or_clone(sort.input), [place, rank])
         .map_err(engine_error)?;
     let kept = project(filtered(ranked, terms)?, columns.into_iter().map(Expr::Column))?;
