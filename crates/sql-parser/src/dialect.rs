@@ -16,8 +16,8 @@ use std::any::TypeId;
 
 use sqlparser::{
     ast::{
-        BinaryOperator, CastKind, DataType, Expr, Ident, IntervalFields, TypeModifier, TypedString,
-        UnaryOperator,
+        BinaryOperator, CastKind, DataType, Expr, FunctionArg, Ident, IntervalFields,
+        TrimWhereField, TypeModifier, TypedString, UnaryOperator,
     },
     dialect::{Dialect, PostgreSqlDialect, Precedence},
     keywords::Keyword,
@@ -28,7 +28,7 @@ use sqlparser::{
 use crate::grammar::{
     call_of,
     operand::{self, is_quantifier, quantified, typed_literal},
-    unexpected,
+    plain, unexpected,
 };
 
 /// Below every operator.
@@ -367,19 +367,29 @@ pub fn modifier_text(modifier: &TypeModifier) -> String {
 
 /// `TRIM([BOTH | LEADING | TRAILING] FROM x [, characters])`; with the characters in front it is sqlparser's.
 fn trim_of_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    let sides =
-        [(Keyword::BOTH, "btrim"), (Keyword::LEADING, "ltrim"), (Keyword::TRAILING, "rtrim")];
+    let sides = [
+        (Keyword::BOTH, TrimWhereField::Both),
+        (Keyword::LEADING, TrimWhereField::Leading),
+        (Keyword::TRAILING, TrimWhereField::Trailing),
+    ];
     let side = sides.into_iter().find(|(side, _)| is_keyword(parser.peek_nth_token_ref(2), *side));
-    let (from, function) = side.map_or((2, "btrim"), |(_, function)| (3, function));
+    let (from, side) = side.map_or((2, TrimWhereField::Both), |(_, side)| (3, side));
     if parser.peek_nth_token_ref(1).token != Token::LParen
         || !is_keyword(parser.peek_nth_token_ref(from), Keyword::FROM)
     {
         return None;
     }
     (0..=from).for_each(|_| parser.advance_token());
-    Some(parser.parse_comma_separated(Parser::parse_expr).and_then(|args| {
+    Some(parser.parse_expr().and_then(|text| {
+        let characters = parser.consume_token(&Token::Comma).then(|| parser.parse_expr());
+        let trim_what = characters.transpose()?.map(Box::new);
         parser.expect_token(&Token::RParen)?;
-        Ok(call_of(Ident::new(function), args))
+        Ok(Expr::Trim {
+            expr: Box::new(text),
+            trim_where: Some(side),
+            trim_what,
+            trim_characters: None,
+        })
     }))
 }
 
@@ -470,7 +480,9 @@ fn parse_collation_for(parser: &mut Parser) -> Result<Expr, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let operand = parser.parse_expr()?;
     parser.expect_token(&Token::RParen)?;
-    Ok(call("pg_collation_for", [operand]))
+    // The schema excludes a user's function of this name.
+    let name = Vec::from(["pg_catalog", "pg_collation_for"].map(Ident::new));
+    Ok(plain(name.into(), vec![FunctionArg::Unnamed(operand.into())]))
 }
 
 fn parse_collate(parser: &mut Parser, left: &Expr) -> Result<Expr, ParserError> {

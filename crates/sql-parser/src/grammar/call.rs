@@ -27,7 +27,7 @@ pub(super) fn function(name: ObjectName, args: FunctionArguments) -> Function {
 }
 
 /// Returns a call without clauses.
-pub(super) fn plain(name: ObjectName, args: Vec<FunctionArg>) -> Expr {
+pub(crate) fn plain(name: ObjectName, args: Vec<FunctionArg>) -> Expr {
     let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
     Expr::Function(function(name, FunctionArguments::List(list)))
 }

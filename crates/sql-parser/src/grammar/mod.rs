@@ -28,7 +28,7 @@ use sqlparser::{
 };
 
 pub(crate) use self::{
-    call::call_of,
+    call::{call_of, plain},
     query::{execute, query},
     write::statement,
 };

@@ -575,6 +575,21 @@ pub fn choose_overload_in_path(
     })
 }
 
+/// Returns the parameters of a built-in function that the planner expands, and so has no kernel.
+fn planned_form(name: &str) -> Option<Vec<ArgType>> {
+    let (document, form) = match name.split_once('_')? {
+        ("pg", "collation_for") => return Some(vec![ArgType::Any]),
+        ("json", form) => (ArgType::Type(SqlType::Json), form),
+        ("jsonb", form) => (ArgType::Type(SqlType::Jsonb), form),
+        _ => return None,
+    };
+    match form {
+        "to_record" | "to_recordset" => Some(vec![document]),
+        "populate_record" | "populate_recordset" => Some(vec![ArgType::AnyElement, document]),
+        _ => None,
+    }
+}
+
 fn choose_form(
     name: &str,
     forms: &[Form],
@@ -582,12 +597,14 @@ fn choose_form(
     given: &[SqlType],
 ) -> Result<Option<usize>, ResolveError> {
     let is_same = |form: &Form, args: &[ArgType]| form.types == args && !form.has_domains();
-    let built_ins = facts().named(name).flat_map(|it| expand(it, given));
-    let built_ins = built_ins.filter(|it| {
-        n_leading.is_some_and(|n| !forms.iter().take(n).any(|form| is_same(form, &it.args)))
+    let listed = facts().named(name).flat_map(|it| expand(it, given));
+    let planned = planned_form(name).filter(|args| args.len() == given.len());
+    let built_ins = listed.map(|it| (it.args, it.variadic)).chain(planned.map(|it| (it, false)));
+    let built_ins = built_ins.filter(|(args, _)| {
+        n_leading.is_some_and(|n| !forms.iter().take(n).any(|form| is_same(form, args)))
     });
     let mut candidates: Vec<Candidate<'_, ()>> = built_ins
-        .map(|it| Candidate { item: &(), args: it.args, variadic: it.variadic, domains: &[] })
+        .map(|(args, variadic)| Candidate { item: &(), args, variadic, domains: &[] })
         .collect();
     let n_built_ins = candidates.len();
     // A built-in function hides a later form with the same arguments.

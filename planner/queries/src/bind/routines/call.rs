@@ -192,6 +192,13 @@ fn written(arg: &FunctionArg) -> Option<(Option<String>, Expr)> {
     ))
 }
 
+/// True if a call is SQL syntax, which never means a user's function.
+fn is_syntax(name: &ObjectName) -> bool {
+    let [part] = &name.0[..] else { return false };
+    let word = part.as_ident().filter(|it| it.quote_style.is_none());
+    word.is_some_and(|it| SYNTAX.iter().any(|known| it.value.eq_ignore_ascii_case(known)))
+}
+
 impl Binder<'_> {
     fn bind_arguments(
         &mut self,
@@ -255,7 +262,8 @@ impl Binder<'_> {
         scope: &Scope,
         clause: Clause,
     ) -> Result<Callee, PlanError> {
-        if self.namespace.catalog.routines.is_empty() && self.namespace.catalog.types.is_empty() {
+        let catalog = &self.namespace.catalog;
+        if catalog.routines.is_empty() && catalog.types.is_empty() || is_syntax(name) {
             return Ok(Callee::BuiltIn(BoundArguments::default()));
         }
         let mut parts = name_parts(name);
@@ -383,7 +391,7 @@ impl Binder<'_> {
         let is_positional = args.iter().all(|it| it.name.is_none() && !it.is_variadic);
         match registry::choose_overload_in_path(name, &forms, n_leading, &given) {
             Ok(Some(at)) => Ok(Some(candidates.swap_remove(at))),
-            // The binder itself expands some built-in functions, which the registry does not list.
+            // The binder expands some functions of extensions, which the registry does not list.
             Err(ResolveError::Undefined(_)) if has_built_ins && is_positional => Ok(None),
             Err(error) if !has_built_ins || !forms.is_empty() && !registry::is_aggregate(name) => {
                 Err(error.into())
