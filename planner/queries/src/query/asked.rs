@@ -28,7 +28,7 @@ use super::{
     dependent::{further_out, outer_columns},
     engine_error,
     expr::{lower, lower_all},
-    filtered, project,
+    extended, filtered,
     volatile::{any_node, is_volatile_plan},
 };
 use crate::{
@@ -162,8 +162,7 @@ impl Binder<'_> {
         };
         let plan = map_exprs(LogicalPlan::clone(&subquery.plan), &mut |it| it.transform(rename));
         subquery.plan = Arc::new(plan.map_err(engine_error)?);
-        let own = rows.schema().columns().into_iter().map(Expr::Column);
-        project(rows, own.chain(passed.into_iter().map(|(value, name)| value.alias(name))))
+        extended(rows, passed.into_iter().map(|(value, name)| value.alias(name)))
     }
 }
 

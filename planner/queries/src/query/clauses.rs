@@ -275,8 +275,8 @@ impl Binder<'_> {
                 "row count cannot be null in FETCH FIRST ... WITH TIES clause",
             ));
         }
-        let limit = self.row_count(limit, Clause::Limit)?;
         let offset = self.row_count(offset, Clause::Offset)?;
+        let limit = self.row_count(limit, Clause::Limit)?;
         Ok(Counts { limit, offset, with_ties })
     }
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use datafusion::{
     arrow::datatypes::DataType,
     common::Column,
-    functions::core::expr_fn::coalesce,
     functions_window::rank::rank_udwf,
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast, lit},
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast},
 };
 
 use super::{
     clauses::Counts,
+    counted::selecting,
     engine_error,
     expr::lower,
     filtered,
@@ -23,7 +23,10 @@ use super::{
     row_checks::not_negative,
     window::WindowParts,
 };
-use crate::{PlanError, bind::Binder};
+use crate::{
+    PlanError,
+    bind::{Binder, TypedExpr},
+};
 
 impl Binder<'_> {
     /// Returns the rows that the counts select. `n_keys` is the number of ORDER BY keys.
@@ -47,24 +50,17 @@ impl Binder<'_> {
         let mut windows = WindowParts::default();
         let number = |column: Column| cast(Expr::Column(column), DataType::Int64);
         let place = number(windows.add(self, &row_number(Vec::new(), keys.clone())));
-        let rank = match counts.with_ties {
-            true => {
-                let keys = keys.iter().take(n_keys).cloned().collect();
-                number(windows.add(self, &ranked(rank_udwf(), Vec::new(), keys)))
-            }
-            false => place.clone(),
-        };
+        let rank = counts.with_ties.then(|| {
+            let keys = keys.iter().take(n_keys).cloned().collect();
+            number(windows.add(self, &ranked(rank_udwf(), Vec::new(), keys)))
+        });
         let mut exprs: Vec<_> = counts.limit.iter_mut().chain(&mut counts.offset).collect();
         let rows = self.project_subqueries(windows.plan(input)?, &mut exprs)?;
-        let offset = match &counts.offset {
-            Some(offset) => not_negative(coalesce(vec![lower(offset)?, lit(0_i64)]), "OFFSET"),
-            None => lit(0_i64),
+        let checked = |count: Option<&TypedExpr>, clause| {
+            count.map(|it| lower(it).map(|it| not_negative(it, clause))).transpose()
         };
-        let mut terms = vec![place.gt(offset.clone())];
-        if let Some(limit) = &counts.limit {
-            let limit = not_negative(coalesce(vec![lower(limit)?, lit(i64::MAX)]), "LIMIT");
-            terms.extend([limit.clone().gt(lit(0_i64)), (rank - offset).lt_eq(limit)]);
-        }
+        let limit = checked(counts.limit.as_ref(), "LIMIT")?;
+        let terms = selecting(place, rank, limit, checked(counts.offset.as_ref(), "OFFSET")?);
         let rows = project(filtered(rows, terms)?, columns)?;
         if keys.is_empty() {
             return Ok(rows);

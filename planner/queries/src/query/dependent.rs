@@ -14,10 +14,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use cortex_functions::{
-    lower::{balanced, row_count},
-    walk::Walk,
-};
+use cortex_functions::{lower::balanced, walk::Walk};
 use cortex_shard_api::SqlType;
 use datafusion::{
     catalog::cte_worktable::CteWorkTable,
@@ -40,9 +37,10 @@ use super::{
     arrival_order::depends_on_order,
     asked::Asked,
     correlated::only_matched,
+    counted::{marked, selecting},
     distinct_rows,
     effects::has_effects,
-    engine_error,
+    engine_error, extended,
     finish::{ARRIVAL, row_number},
     plan_size::may_copy,
     project,
@@ -177,9 +175,8 @@ impl Binder<'_> {
         let mut reached = None;
         if let Some(condition) = asked.condition()? {
             // In a projection, each term of the condition protects the later ones from an error.
-            let (name, own) = (self.fresh("reached"), outer.schema().columns());
-            outer =
-                project(outer, own.into_iter().map(Expr::Column).chain([condition.alias(&name)]))?;
+            let name = self.fresh("reached");
+            outer = extended(outer, [condition.alias(&name)])?;
             reached = Some(Expr::Column(Column::from_name(name)));
         }
         let each = ForEachRow::try_new(self.fresh("each"), outer, subquery, join_type);
@@ -270,16 +267,6 @@ fn carried(named: &[Column], rows: &LogicalPlan) -> Vec<Column> {
     let mut columns = named.to_vec();
     columns.extend(rows.schema().columns().into_iter().filter(|it| !named.contains(it)));
     columns
-}
-
-/// Marks a count that is known only at execution time, for `compute_row_counts` to check.
-pub(super) fn checked(count: &Expr, clause: &'static str) -> Expr {
-    match count {
-        Expr::Literal(..) => count.clone(),
-        // The count differs by row, and the row may be one that a later condition excludes.
-        _ if count.contains_outer() => count.clone(),
-        _ => row_count(count.clone(), clause),
-    }
 }
 
 /// Joins on the domain, NULL being equal to NULL.
@@ -548,18 +535,11 @@ impl Push<'_, '_> {
             Expr::Column(Column::from_name(number.schema_name().to_string())),
             datafusion::arrow::datatypes::DataType::Int64,
         );
-        let zero = || lit(0_i64);
-        let count = |count: &Expr, clause| self.replace(checked(count, clause), &input.domain);
-        let skip = match limit.skip.as_deref() {
-            Some(skip) => coalesce(vec![count(skip, "OFFSET")?, zero()]),
-            None => zero(),
+        let count = |count: Option<&Expr>, clause| {
+            count.map(|it| self.replace(marked(it, clause), &input.domain)).transpose()
         };
-        let mut terms = vec![place.clone().gt(skip.clone())];
-        if let Some(fetch) = limit.fetch.as_deref() {
-            let fetch = count(fetch, "LIMIT")?;
-            // NULL is no limit. Overflow of the sum is avoided by the difference.
-            terms.push(fetch.clone().is_null().or((place - skip).lt_eq(fetch)));
-        }
+        let fetch = count(limit.fetch.as_deref(), "LIMIT")?;
+        let terms = selecting(place, None, fetch, count(limit.skip.as_deref(), "OFFSET")?);
         let exprs: Vec<Expr> =
             domain_exprs(&input.domain).chain(columns.into_iter().map(Expr::Column)).collect();
         let plan = LogicalPlanBuilder::window_plan(input.plan, [number])
@@ -699,10 +679,7 @@ impl Push<'_, '_> {
     fn outer_rows(&mut self, input: Pushed) -> Result<(Pushed, Option<Column>), PlanError> {
         let Some(domain) = self.instance()? else { return Ok((input, None)) };
         let mark = self.binder.fresh("matched");
-        let mut exprs: Vec<Expr> =
-            input.plan.schema().columns().into_iter().map(Expr::Column).collect();
-        exprs.push(lit(true).alias(&mark));
-        let rows = project(input.plan, exprs)?;
+        let rows = extended(input.plan, [lit(true).alias(&mark)])?;
         let keys: Vec<(Column, Column)> = domain.domain.iter().cloned().zip(input.domain).collect();
         let plan = join_on_domain(domain.plan, rows, &keys, JoinType::Left, None)?;
         Ok((Pushed { plan, domain: domain.domain }, Some(Column::from_name(mark))))

@@ -62,7 +62,7 @@ impl Marks {
                 }
                 None => self.recorded(self.without_skipped(plan)?, true),
             },
-            // The first term of `with_ties` and `computed_limit` applies any OFFSET.
+            // The first term of `counted::selecting` applies any OFFSET.
             LogicalPlan::Filter(it) if self.is_numbered(&it.input) => {
                 let mut terms = split_conjunction_owned(it.predicate);
                 let (offset, rows) = (terms.remove(0), Arc::unwrap_or_clone(it.input));

@@ -95,6 +95,7 @@ mod by_key;
 
 /// Correlated subqueries that DataFusion cannot decorrelate.
 pub(crate) mod correlated;
+mod counted;
 
 /// Correlated subqueries of any other shape.
 mod dependent;
@@ -363,6 +364,15 @@ fn filtered(plan: LogicalPlan, conditions: Vec<Expr>) -> Result<LogicalPlan, Pla
         .filter(balanced(Operator::And, conditions))
         .and_then(|builder| builder.build())
         .map_err(engine_error)
+}
+
+/// Adds columns after those of a plan.
+fn extended(
+    plan: LogicalPlan,
+    added: impl IntoIterator<Item = Expr>,
+) -> Result<LogicalPlan, PlanError> {
+    let own = plan.schema().columns().into_iter().map(Expr::Column);
+    project(plan, own.chain(added))
 }
 
 /// Converts a DataFusion error about our plan. It is an internal error unless it wraps a value

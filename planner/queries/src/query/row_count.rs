@@ -52,7 +52,7 @@ pub fn compute_row_counts(
             _ if may_have_marks(&plan) => return with_counts(plan, which, state),
             other => return Ok(Transformed::no(other)),
         };
-        for (count, clause) in [(&mut limit.fetch, "LIMIT"), (&mut limit.skip, "OFFSET")] {
+        for (count, clause) in [(&mut limit.skip, "OFFSET"), (&mut limit.fetch, "LIMIT")] {
             let Some(expr) = count else { continue };
             if is_open(expr) && (which == RowCounts::All || is_constant(expr)?) {
                 let value = evaluate(expr, clause, state)?;

@@ -26,7 +26,7 @@ use super::{
     dependent::{join_on_domain, looks_further},
     distinct_rows, engine_error,
     expr::{lower, lower_native_subquery, subquery_node},
-    filtered,
+    extended, filtered,
     plan_size::may_repeat,
     project,
     subplan::run_keys_first,
@@ -385,12 +385,7 @@ impl Binder<'_> {
         for expr in exprs.iter_mut() {
             self.take_scalar_subqueries(expr, &mut computed)?;
         }
-        if computed.is_empty() {
-            return Ok(plan);
-        }
-        let columns = plan.schema().columns().into_iter().map(Expr::Column);
-        let all: Vec<Expr> = columns.chain(computed).collect();
-        project(plan, all)
+        if computed.is_empty() { Ok(plan) } else { extended(plan, computed) }
     }
 
     fn take_scalar_subqueries(

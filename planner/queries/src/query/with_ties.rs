@@ -8,12 +8,16 @@ use std::sync::Arc;
 use datafusion::{
     arrow::datatypes::DataType,
     common::Column,
-    functions::core::expr_fn::coalesce,
     functions_window::{rank::rank_udwf, row_number::row_number_udwf},
-    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection, cast, lit},
+    logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Projection, cast},
 };
 
-use super::{dependent::checked, engine_error, filtered, finish::ranked, project};
+use super::{
+    counted::{marked, selecting},
+    engine_error, filtered,
+    finish::ranked,
+    project,
+};
 use crate::{PlanError, PlanErrorKind};
 
 /// Limits a sorted plan. The first `n_keys` sort keys define a tie; the others only make the order
@@ -42,17 +46,8 @@ pub(super) fn with_ties(
         let column = Column::from_name(window.schema_name().to_string());
         cast(Expr::Column(column), DataType::Int64)
     };
-    let mut terms = Vec::new();
-    let mut before = number(&rank);
-    if let Some(offset) = offset {
-        let offset = coalesce(vec![checked(offset, "OFFSET"), lit(0_i64)]);
-        terms.push(number(&place).gt(offset.clone()));
-        before = before - offset;
-    }
-    let limit = checked(limit, "LIMIT");
-    // Rows after the offset may tie with a row before it.
-    let is_within = limit.clone().gt(lit(0_i64)).and(before.lt_eq(limit.clone()));
-    terms.push(limit.is_null().or(is_within));
+    let (limit, offset) = (marked(limit, "LIMIT"), offset.map(|it| marked(it, "OFFSET")));
+    let terms = selecting(number(&place), Some(number(&rank)), Some(limit), offset);
     let ranked = LogicalPlanBuilder::window_plan(Arc::unwrap_or_clone(sort.input), [place, rank])
         .map_err(engine_error)?;
     let kept = project(filtered(ranked, terms)?, columns.into_iter().map(Expr::Column))?;

@@ -487,7 +487,7 @@ impl Generator {
             2 => format!("NOT EXISTS (SELECT 1 FROM {inner} i WHERE i.id = o.a AND {condition})"),
             3 => format!("(SELECT count(*) FROM (SELECT DISTINCT i.e {rows}) d) = 2"),
             4 => format!("(o.b IN (SELECT i.b {rows} ORDER BY 1 DESC LIMIT 3)) IS NOT FALSE"),
-            5 => format!("(o.b >= ALL (SELECT i.b {rows} ORDER BY 1 LIMIT 3)) IS TRUE"),
+            5 => format!("(o.b >= ALL (SELECT i.b {rows} ORDER BY 1 LIMIT abs(o.id % 4))) IS TRUE"),
             6 => format!("(WITH w AS (SELECT i.id {rows} LIMIT 1) SELECT count(*) FROM w JOIN w x USING (id)) = 1"),
             _ => format!("o.a >= (SELECT min(i.a) FROM {inner} i WHERE {condition})"),
         });
