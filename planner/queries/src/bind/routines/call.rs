@@ -70,6 +70,8 @@ struct Candidate {
     form: Form,
     /// True if the last arguments are the elements of the variadic parameter.
     is_spread: bool,
+    /// True if an argument has the named row type of its parameter.
+    has_exact_row: bool,
 }
 
 /// A routine with a value for each passed parameter.
@@ -105,6 +107,7 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
     let variadic = passed.iter().position(|it| it.mode == ParameterMode::Variadic);
     let spread = variadic.filter(|at| is_listed && args.len() > *at);
     let (mut places, mut form) = (Vec::new(), Form::default());
+    let mut has_exact_row = false;
     for (index, arg) in args.iter().enumerate() {
         let place = match &arg.name {
             Some(name) => passed
@@ -117,9 +120,12 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
         // Overload resolution does not tell row types apart.
         if let (DeclaredType::Value(wanted, _), Some(given)) =
             (passed[place].ty, RowTypeId::of(arg.value.ty))
-            && RowTypeId::of(wanted).is_some_and(|it| it != given)
+            && let Some(wanted) = RowTypeId::of(wanted)
         {
-            return None;
+            if wanted != given {
+                return None;
+            }
+            has_exact_row = true;
         }
         let (is_element, domain) = (spread == Some(place), passed[place].ty.domain());
         form.types.push(if is_element { ty.variadic_element() } else { ty });
@@ -133,6 +139,7 @@ fn candidate(routine: &Arc<Routine>, args: &[Argument]) -> Option<Candidate> {
         places,
         form,
         is_spread: spread.is_some(),
+        has_exact_row,
     })
 }
 
@@ -337,7 +344,7 @@ impl Binder<'_> {
             }
             None => {
                 let namespace = self.body_namespace();
-                let is_cast = matches!(args, [FunctionArg::Unnamed(_)]) && !SYNTAX.contains(&name);
+                let is_cast = matches!(args, [FunctionArg::Unnamed(_)]);
                 let ty = is_cast.then(|| namespace.user_type(schema, name)).flatten();
                 (namespace.routines(schema, name), ty)
             }
@@ -387,7 +394,10 @@ impl Binder<'_> {
         let path = if is_stored { &[][..] } else { &self.namespace.search_path[..] };
         let is_leading =
             |it: &&Candidate| precedes_built_ins(&self.namespace.catalog, path, &it.routine);
-        let n_leading = has_built_ins.then(|| candidates.iter().take_while(is_leading).count());
+        // A named row type matches better than the `record` of a built-in function.
+        let n_closer = candidates.iter().rposition(|it| it.has_exact_row).map_or(0, |at| at + 1);
+        let n_leading =
+            has_built_ins.then(|| candidates.iter().take_while(is_leading).count().max(n_closer));
         let is_positional = args.iter().all(|it| it.name.is_none() && !it.is_variadic);
         match registry::choose_overload_in_path(name, &forms, n_leading, &given) {
             Ok(Some(at)) => Ok(Some(candidates.swap_remove(at))),
@@ -432,7 +442,7 @@ impl Binder<'_> {
         args: Vec<Argument>,
         clause: Clause,
     ) -> Result<Chosen, PlanError> {
-        let Candidate { routine, places, form: Form { mut types, .. }, is_spread } = chosen;
+        let Candidate { routine, places, form: Form { mut types, .. }, is_spread, .. } = chosen;
         let domain = self.domain_of_result(&routine, &types, &args);
         let mut given: Vec<(usize, TypedExpr)> =
             places.iter().copied().zip(args.into_iter().map(|it| it.value)).collect();

@@ -3,11 +3,11 @@
 
 use std::cell::RefCell;
 
-use cortex_functions::registry::{self, Form};
+use cortex_functions::registry::{self, Form, ResolveError};
 use cortex_shard_api::{
     Oid, SqlType, TypeMod,
     collation::Collation,
-    value::{text, text_search::object_oid},
+    value::{row_type::RowTypeId, text, text_search::object_oid},
 };
 
 use super::quote;
@@ -16,7 +16,7 @@ use crate::{
     catalog::{
         Catalog,
         edit::TEMPORARY_SCHEMA,
-        routines::{ParameterMode, Routine},
+        routines::{DeclaredType, ParameterMode, Routine},
         schema_objects::ObjectClass,
     },
 };
@@ -129,9 +129,18 @@ pub(crate) fn value_type(catalog: &Catalog, ty: TypeMod) -> String {
     }
 }
 
+/// Returns the name of a user's type, of a row type, or of an array of either.
+pub(super) fn type_with_oid(catalog: &Catalog, oid: Oid) -> Option<String> {
+    let Some(ty) = catalog.type_by_oid(oid) else {
+        return catalog.row_type_by_oid(oid.0).map(|it| value_type(catalog, it));
+    };
+    Some(user_type(catalog, ty.schema, &ty.name) + if oid == ty.oid { "" } else { "[]" })
+}
+
 /// Returns the name of a user's routine in a call with arguments of these types.
 pub(super) fn routine(catalog: &Catalog, routine: &Routine, args: &[SqlType]) -> String {
-    match unqualified_call(catalog, &routine.name, args) == Some(routine.oid) {
+    match matches!(unqualified_call(catalog, &routine.name, args), Ok(Some(it)) if it == routine.oid)
+    {
         true => quote(&routine.name),
         false => qualified(catalog, routine.schema, &routine.name),
     }
@@ -150,17 +159,34 @@ pub(super) fn declared_routine(catalog: &Catalog, routine: &Routine) -> String {
 pub(super) fn function_prefix(catalog: &Catalog, name: &str, args: &[SqlType]) -> &'static str {
     let is_of_extension =
         registry::is_of_extension(name) || registry::selects_extension(name, args);
-    match (is_of_extension, unqualified_call(catalog, name, args)) {
-        (true, None) => extension_prefix(),
-        (true, Some(_)) => "public.",
-        (false, None) => "",
-        (false, Some(_)) => "pg_catalog.",
+    // `args` does not say which row type a record has.
+    let takes_named_row = |it: &Routine| {
+        it.inputs()
+            .any(|it| matches!(it.ty, DeclaredType::Value(ty, _) if RowTypeId::of(ty).is_some()))
+    };
+    let is_hidden = args.contains(&SqlType::Record)
+        && catalog.routines_named(name).any(|it| takes_named_row(it))
+        || matches!(
+            unqualified_call(catalog, name, args),
+            Ok(Some(_)) | Err(ResolveError::Ambiguous(_))
+        );
+    match (is_of_extension, is_hidden) {
+        (true, false) => extension_prefix(),
+        (true, true) => "public.",
+        (false, false) => "",
+        (false, true) => "pg_catalog.",
     }
 }
 
 /// Returns the user's routine that the reader would call by this name.
-fn unqualified_call(catalog: &Catalog, name: &str, args: &[SqlType]) -> Option<Oid> {
-    catalog.routines_named(name).next()?;
+fn unqualified_call(
+    catalog: &Catalog,
+    name: &str,
+    args: &[SqlType],
+) -> Result<Option<Oid>, ResolveError> {
+    if catalog.routines_named(name).next().is_none() {
+        return Ok(None);
+    }
     let path = SEARCH_PATH.with_borrow(Vec::clone);
     let (mut routines, mut forms): (Vec<&Routine>, _) = (Vec::new(), Vec::new());
     for schema in
@@ -176,9 +202,11 @@ fn unqualified_call(catalog: &Catalog, name: &str, args: &[SqlType]) -> Option<O
         }
     }
     let n_leading = routines.iter().take_while(|it| precedes_built_ins(catalog, &path, it)).count();
-    Some(
-        routines[registry::choose_overload_in_path(name, &forms, Some(n_leading), args).ok()??].oid,
-    )
+    if forms.is_empty() {
+        return Ok(None);
+    }
+    let chosen = registry::choose_overload_in_path(name, &forms, Some(n_leading), args)?;
+    Ok(chosen.map(|at| routines[at].oid))
 }
 
 /// Returns the parameter types of a routine for these positional arguments.

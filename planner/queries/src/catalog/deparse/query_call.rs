@@ -101,6 +101,15 @@ impl<'a> QueryPrinter<'a> {
         wanted.unwrap_or_default()
     }
 
+    /// Returns the types by which a reader chooses among the functions of this name. A function that
+    /// the binder expands has no parameter types in the registry.
+    fn selecting_types(&self, name: &str, args: &[&Expr]) -> Vec<SqlType> {
+        match self.parameter_types(name, args) {
+            types if types.len() == args.len() => types,
+            _ => args.iter().map(|arg| self.sql_type(arg).unwrap_or(SqlType::Unknown)).collect(),
+        }
+    }
+
     /// Lowers arguments with the casts to their parameter types.
     fn arguments(&self, args: &[&Expr], wanted: &[SqlType]) -> Option<Vec<Node<'a>>> {
         let args = args.iter().enumerate().map(|(index, arg)| match without_parentheses(arg) {
@@ -118,7 +127,7 @@ impl<'a> QueryPrinter<'a> {
     }
 
     fn function_prefix(&self, name: &str, args: &[&Expr]) -> &'static str {
-        names::function_prefix(&self.namespace.catalog, name, &self.parameter_types(name, args))
+        names::function_prefix(&self.namespace.catalog, name, &self.selecting_types(name, args))
     }
 
     /// Lowers the call of a user's routine. Returns `None` for a built-in function.
@@ -155,7 +164,7 @@ impl<'a> QueryPrinter<'a> {
     fn built_in(&self, name: &str, args: &[&Expr]) -> Option<Callee<'a>> {
         // The parser's marks for other syntax have names that no function has.
         let is_function = name.chars().all(|c| c.is_alphanumeric() || c == '_');
-        is_function.then(|| Callee::BuiltIn(name.to_owned(), self.parameter_types(name, args)))
+        is_function.then(|| Callee::BuiltIn(name.to_owned(), self.selecting_types(name, args)))
     }
 
     pub fn plain_call(&self, name: &str, args: &[&Expr]) -> Option<Node<'a>> {
