@@ -135,7 +135,7 @@ mod sql_json;
 pub(crate) mod system_columns;
 
 /// Calls with VARIADIC.
-mod variadic;
+pub(crate) mod variadic;
 
 /// What the names of a stored query resolved to.
 pub(crate) mod resolution;

@@ -11,7 +11,7 @@ use crate::{PlanError, PlanErrorKind};
 const SPREAD_SINCE: u32 = 11;
 
 /// Prefix of the function that calls another function with the elements of an array.
-const SPREAD_PREFIX: &str = "cortex_variadic_";
+pub(crate) const SPREAD_PREFIX: &str = "cortex_variadic_";
 
 /// Functions that are declared `VARIADIC "any"`. All other variadic functions take the array
 /// itself.

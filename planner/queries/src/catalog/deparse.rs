@@ -24,6 +24,8 @@ pub use self::view::{
 };
 use super::{Catalog, ColumnDefault, Deferral, Table, UserType};
 
+/// Internal functions in bound expressions.
+mod expanded;
 /// Bound expressions.
 mod expr;
 #[doc(hidden)]

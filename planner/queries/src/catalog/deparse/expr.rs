@@ -23,11 +23,14 @@ use super::{
     printer::Printer,
     quote, relation_name, with_schemas,
 };
-use crate::catalog::{
-    domain_casts::DomainCast,
-    routines::{DeclaredType, ParameterMode, Routine},
-    schema_objects::class_named_by,
-    written_calls::{WrittenCall, marked_collation},
+use crate::{
+    bind::routines::signature::unmodified,
+    catalog::{
+        domain_casts::DomainCast,
+        routines::{DeclaredType, ParameterMode, Routine},
+        schema_objects::class_named_by,
+        written_calls::{WrittenCall, marked_collation},
+    },
 };
 
 impl<'a> Deparser<'a> {
@@ -49,7 +52,7 @@ impl<'a> Deparser<'a> {
         Printer { catalog: self.catalog, pretty: self.pretty }
     }
 
-    fn all<'e>(&self, exprs: impl IntoIterator<Item = &'e ScalarExpr>) -> Vec<Node<'a>> {
+    pub(super) fn all<'e>(&self, exprs: impl IntoIterator<Item = &'e ScalarExpr>) -> Vec<Node<'a>> {
         exprs.into_iter().map(|expr| self.node(expr)).collect()
     }
 
@@ -57,7 +60,7 @@ impl<'a> Deparser<'a> {
         Box::new([self.node(left), self.node(right)])
     }
 
-    fn node(&self, expr: &ScalarExpr) -> Node<'a> {
+    pub(super) fn node(&self, expr: &ScalarExpr) -> Node<'a> {
         deeper(|| self.form(expr))
     }
 
@@ -201,8 +204,7 @@ impl<'a> Deparser<'a> {
             return Node::keyword(name, self.all(branches.iter().map(|it| &it.1)));
         }
         let branches = branches.iter().map(|(test, value)| [self.node(test), self.node(value)]);
-        let otherwise =
-            otherwise.map_or(Node::Constant(None, TypeMod::plain(ty.ty)), |it| self.node(it));
+        let otherwise = otherwise.map_or(Node::Constant(None, unmodified(ty)), |it| self.node(it));
         Node::Case { operand: None, branches: branches.collect(), otherwise: otherwise.into() }
     }
 
@@ -232,11 +234,11 @@ impl<'a> Deparser<'a> {
                 Node::Call(Callee::Syntax(Syntax::Extract(field.to_string())), self.all([arg]))
             }
             _ if matches!(name, "greatest" | "least") => Node::keyword(name, self.all(args)),
-            _ => self.built_in(name, args),
+            _ => self.expanded_call(name, args).unwrap_or_else(|| self.built_in(name, args)),
         }
     }
 
-    fn built_in(&self, name: &str, args: &[ScalarExpr]) -> Node<'a> {
+    pub(super) fn built_in(&self, name: &str, args: &[ScalarExpr]) -> Node<'a> {
         Node::Call(Callee::BuiltIn(name.to_owned(), types_of(args)), self.all(args))
     }
 
@@ -354,6 +356,12 @@ impl<'a> Deparser<'a> {
             Datum::Oid(oid) if ty.ty == SqlType::Regclass => {
                 output = relation_name(self.catalog, Oid(*oid))
             }
+            Datum::Oid(oid)
+                if ty.ty == SqlType::Regtype
+                    && let Some(name) = super::names::type_with_oid(self.catalog, Oid(*oid)) =>
+            {
+                output = name
+            }
             _ => text::format(value, ty.ty, &ValueSettings::default(), &mut output),
         }
         // The binder has folded the cast of a number of another type.
@@ -368,12 +376,12 @@ impl<'a> Deparser<'a> {
     }
 }
 
-fn types_of(args: &[ScalarExpr]) -> Vec<SqlType> {
+pub(super) fn types_of(args: &[ScalarExpr]) -> Vec<SqlType> {
     args.iter().map(|arg| arg.ty().ty).collect()
 }
 
 /// Removes implicit casts.
-fn uncast(mut expr: &ScalarExpr) -> &ScalarExpr {
+pub(super) fn uncast(mut expr: &ScalarExpr) -> &ScalarExpr {
     while let ScalarExpr::Cast { arg, explicit: false, .. } = expr {
         expr = arg;
     }
