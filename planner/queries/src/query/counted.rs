@@ -4,7 +4,7 @@
 use cortex_functions::lower::row_count;
 use datafusion::{
     functions::core::expr_fn::coalesce,
-    logical_expr::{Expr, lit},
+    logical_expr::{Case, Expr, lit},
 };
 
 /// Marks a count that is known when the statement starts, for `compute_row_counts` to check.
@@ -12,10 +12,18 @@ use datafusion::{
 /// A count from an outer row is not checked, so a negative one acts as 0. As a join, the subquery
 /// also runs for outer rows that a later condition excludes, and a check would fail valid queries.
 pub(super) fn marked(count: &Expr, clause: &'static str) -> Expr {
-    match matches!(count, Expr::Literal(..)) || count.contains_outer() {
-        true => count.clone(),
-        false => row_count(count.clone(), clause),
+    match count {
+        Expr::Literal(..) => count.clone(),
+        _ if !count.contains_outer() => row_count(count.clone(), clause),
+        _ if clause == "OFFSET" => at_least_zero(count),
+        _ => count.clone(),
     }
+}
+
+/// Returns 0 for a count that is NULL or negative. Shards cannot decode DataFusion's `greatest`.
+pub(super) fn at_least_zero(count: &Expr) -> Expr {
+    let positive = (Box::new(count.clone().gt(lit(0_i64))), Box::new(count.clone()));
+    Expr::Case(Case::new(None, vec![positive], Some(Box::new(lit(0_i64)))))
 }
 
 /// Returns the conditions for the rows that the counts select. `place` numbers the rows from 1, and

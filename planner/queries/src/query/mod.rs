@@ -95,6 +95,8 @@ mod by_key;
 
 /// Correlated subqueries that DataFusion cannot decorrelate.
 pub(crate) mod correlated;
+
+/// LIMIT and OFFSET as conditions on numbered rows.
 mod counted;
 
 /// Correlated subqueries of any other shape.

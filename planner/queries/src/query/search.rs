@@ -13,13 +13,14 @@ use datafusion::{
         Column, JoinType,
         tree_node::{Transformed, TreeNodeRecursion},
     },
-    functions::core::expr_fn::{coalesce, least},
+    functions::core::expr_fn::least,
     logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SortExpr, lit},
     scalar::ScalarValue,
 };
 
 use super::{
     clauses::Counts,
+    counted::at_least_zero,
     engine_error,
     expr::lower,
     project,
@@ -150,7 +151,7 @@ impl Binder<'_> {
         let rows = match (limit, offset) {
             (Expr::Literal(..), Expr::Literal(..)) => known_sum(limit, offset),
             // NULL is no limit, and no offset.
-            _ => bounded(limit) + bounded(&coalesce(vec![offset.clone(), lit(0_i64)])),
+            _ => bounded(limit) + bounded(&at_least_zero(offset)),
         };
         LogicalPlanBuilder::from(project(plan, projection)?)
             .sort(keys)
