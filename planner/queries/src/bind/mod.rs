@@ -69,7 +69,7 @@ mod fields;
 pub mod records;
 
 // Functions that convert between rows and JSON or hstore.
-mod populate;
+pub(crate) mod populate;
 
 // Text search functions that depend on a setting.
 mod text_search;

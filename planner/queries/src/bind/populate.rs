@@ -7,6 +7,15 @@ use cortex_shard_api::{Datum, SqlType, value::row_type::RowTypeId};
 use super::{Binder, Clause, TypedExpr};
 use crate::PlanError;
 
+/// The functions that fill a row, the type of their source, and the function that makes JSON of it.
+pub(crate) const POPULATING: [(&str, SqlType, &str); 5] = [
+    ("json_populate_record", SqlType::Json, "to_json"),
+    ("jsonb_populate_record", SqlType::Jsonb, "to_jsonb"),
+    ("json_populate_recordset", SqlType::Json, "json_array_elements"),
+    ("jsonb_populate_recordset", SqlType::Jsonb, "jsonb_array_elements"),
+    ("populate_record", SqlType::Hstore, "hstore_to_json"),
+];
+
 impl Binder<'_> {
     /// Binds a call of one of these functions. Returns `None` for any other call.
     pub(super) fn call_with_row(
@@ -24,13 +33,8 @@ impl Binder<'_> {
             [row, source] if RowTypeId::of(row.ty).is_some() => (row.clone(), source.clone()),
             _ => return Ok(None),
         };
-        let (ty, to_json) = match name {
-            "json_populate_record" => (SqlType::Json, "to_json"),
-            "jsonb_populate_record" => (SqlType::Jsonb, "to_jsonb"),
-            "json_populate_recordset" => (SqlType::Json, "json_array_elements"),
-            "jsonb_populate_recordset" => (SqlType::Jsonb, "jsonb_array_elements"),
-            "populate_record" => (SqlType::Hstore, "hstore_to_json"),
-            _ => return Ok(None),
+        let Some(&(_, ty, to_json)) = POPULATING.iter().find(|it| it.0 == name) else {
+            return Ok(None);
         };
         let source = self.coerce(source, ty.into(), CastContext::Implicit)?;
         let document = self.call(to_json, vec![source], None, clause)?;

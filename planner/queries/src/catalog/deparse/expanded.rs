@@ -10,7 +10,10 @@ use super::{
     expr::{types_of, uncast},
     node::{Callee, Node},
 };
-use crate::bind::variadic::SPREAD_PREFIX;
+use crate::{
+    bind::{populate::POPULATING, variadic::SPREAD_PREFIX},
+    query::expr::function_name,
+};
 
 impl<'a> Deparser<'a> {
     /// Returns `None` if the function does not stand for other SQL.
@@ -48,12 +51,7 @@ fn populating_call(document: &ScalarExpr) -> Option<(&'static str, &ScalarExpr)>
         document => document,
     };
     let ScalarExpr::Call { function, args, .. } = conversion else { return None };
-    let name = match function.split('(').next()? {
-        "to_json" => "json_populate_record",
-        "to_jsonb" => "jsonb_populate_record",
-        "hstore_to_json" => "populate_record",
-        _ => return None,
-    };
+    let (name, ..) = POPULATING.iter().find(|it| it.2 == function_name(function))?;
     Some((name, args.first()?))
 }
 

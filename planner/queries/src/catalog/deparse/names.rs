@@ -14,7 +14,7 @@ use super::quote;
 use crate::{
     bind::routines::signature::{arg_type, precedes_built_ins},
     catalog::{
-        Catalog,
+        Catalog, UserType,
         edit::TEMPORARY_SCHEMA,
         routines::{DeclaredType, ParameterMode, Routine},
         schema_objects::ObjectClass,
@@ -134,7 +134,12 @@ pub(super) fn type_with_oid(catalog: &Catalog, oid: Oid) -> Option<String> {
     let Some(ty) = catalog.type_by_oid(oid) else {
         return catalog.row_type_by_oid(oid.0).map(|it| value_type(catalog, it));
     };
-    Some(user_type(catalog, ty.schema, &ty.name) + if oid == ty.oid { "" } else { "[]" })
+    Some(type_or_array(catalog, ty, oid != ty.oid))
+}
+
+/// Returns the name of a user's type, or of its array type.
+pub(super) fn type_or_array(catalog: &Catalog, ty: &UserType, is_array: bool) -> String {
+    user_type(catalog, ty.schema, &ty.name) + if is_array { "[]" } else { "" }
 }
 
 /// Returns the name of a user's routine in a call with arguments of these types.

@@ -9,7 +9,6 @@ use super::{
     node::{Callee, Node, Operator, Syntax},
     quote,
     sql_json::JsonForm,
-    user_type_name,
 };
 use crate::catalog::Catalog;
 
@@ -53,7 +52,7 @@ impl Printer<'_> {
                 self.cast(*arg, &type_name(to), is_function)
             }
             Node::DomainCast { arg, domain, is_array } => {
-                let name = user_type_name(self.catalog, domain) + if is_array { "[]" } else { "" };
+                let name = names::type_or_array(self.catalog, domain, is_array);
                 self.cast(*arg, &name, true)
             }
             Node::Prefix(operator, arg) => self.prefix(&spelled(operator), self.print(*arg)),

@@ -24,9 +24,7 @@ pub fn type_name(catalog: &Catalog, ty: DeclaredType) -> String {
         DeclaredType::Value(value, domain) => (value, domain),
     };
     match domain.and_then(|it| catalog.type_by_oid(it)) {
-        Some(domain) => {
-            super::user_type_name(catalog, domain) + if ty.oid() % 2 == 1 { "[]" } else { "" }
-        }
+        Some(domain) => names::type_or_array(catalog, domain, ty.oid() % 2 == 1),
         None => names::value_type(catalog, value),
     }
 }
