@@ -110,6 +110,9 @@ mod truncate;
 /// `cortex.undrop`.
 mod undrop;
 
+/// Stored results of `enum_range` and its relatives.
+mod enum_calls;
+
 /// ALTER TYPE ... RENAME VALUE.
 mod rename_value;
 

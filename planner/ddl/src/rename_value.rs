@@ -88,7 +88,7 @@ impl Ddl<'_> {
         tables.into_iter().try_for_each(|table| self.replace_value_in(table, value))
     }
 
-    /// Gives one table the labels that have changed since an earlier version.
+    /// Gives one table the values that were renamed or added since an earlier version.
     pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
         let types = self.catalog.types.clone();
         for (_, old, new) in before.types.changes(&types) {
@@ -105,7 +105,7 @@ impl Ddl<'_> {
                 }
             }
         }
-        Ok(())
+        self.follow_enum_calls_in(oid)
     }
 
     fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {

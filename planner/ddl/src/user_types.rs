@@ -197,7 +197,7 @@ impl Ddl<'_> {
                 with_sort_order((0..n_before).map(|it| ty.sort_order(it)).collect(), at);
         }
         self.catalog.put_type(ty);
-        Ok(())
+        self.follow_enum_calls()
     }
 
     /// Renames a value. Values contain their labels, so the affected rows are rewritten.

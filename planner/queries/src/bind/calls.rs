@@ -320,7 +320,7 @@ impl Binder<'_> {
         mut args: Vec<TypedExpr>,
         position: Option<usize>,
     ) -> Result<Result<TypedExpr, Vec<TypedExpr>>, PlanError> {
-        if let Some(answer) = self.ask_enum(name, &args)? {
+        if let Some(answer) = self.enum_call(name, &args)? {
             return Ok(Ok(answer.at(position)));
         }
         let form = match (name, args.len()) {

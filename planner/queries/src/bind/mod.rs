@@ -134,6 +134,11 @@ mod sql_json;
 /// `ctid`, `xmin` and the other system columns.
 pub(crate) mod system_columns;
 
+/// `enum_first`, `enum_last` and `enum_range`.
+pub(crate) mod enum_calls;
+#[doc(hidden)]
+pub use enum_calls::update_enum_calls;
+
 /// Calls with VARIADIC.
 pub(crate) mod variadic;
 
@@ -184,6 +189,8 @@ pub struct Binder<'a> {
     resolution: Option<Box<resolution::Resolution>>,
     /// True if the expression is stored and printed, so it keeps COLLATE and casts of constants.
     pub marks_syntax: bool,
+    /// True if the expression is stored as a check, also inside the functions that it calls.
+    is_check: bool,
     /// True if the plan will not run, so it may name materialized views without data.
     pub describes_only: bool,
     /// True if the statement is the stored query of a view, which an earlier release may have
@@ -258,6 +265,7 @@ impl<'a> Binder<'a> {
             system_columns: None,
             resolution: None,
             marks_syntax: false,
+            is_check: false,
             describes_only: false,
             is_stored_query: false,
             uses_vector_indexes: true,

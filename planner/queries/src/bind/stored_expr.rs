@@ -16,7 +16,7 @@ use crate::{
 impl Binder<'_> {
     /// Binds a condition that is printed later.
     pub fn bind_check(&mut self, expr: &Expr, scope: &Scope) -> Result<TypedExpr, PlanError> {
-        self.marks_syntax = true;
+        (self.marks_syntax, self.is_check) = (true, true);
         let mut condition = self.bind_predicate(expr, scope, Clause::Check)?;
         mark_syntax(&mut condition);
         Ok(condition)

@@ -6,7 +6,7 @@ use cortex_functions::{collation::Collation, quoting::quote_identifier};
 use cortex_shard_api::{Datum, Oid, SqlType};
 use sqlparser::ast::Expr;
 
-use super::{TypedExpr, typed::Kind};
+use super::{TypedExpr, enum_calls::EnumCall, typed::Kind};
 
 /// Marks syntax that is stored like other syntax, so that it prints as it was written. The mark is
 /// an AND or OR with a single term, which does not change the value.
@@ -72,12 +72,13 @@ pub(super) fn mark_call(routine: Option<Oid>, args: &[TypedExpr], body: TypedExp
         .at(position)
 }
 
-/// Removes the marks of calls.
+/// Removes the marks of calls, except those that ADD VALUE needs.
 pub(super) fn unmark_calls(expr: &mut TypedExpr) {
     expr.children_mut().into_iter().for_each(unmark_calls);
     if let Kind::Case { branches, otherwise: Some(body) } = &expr.kind
         && let [(TypedExpr { kind: Kind::And(test), .. }, _)] = &branches[..]
         && let [TypedExpr { kind: Kind::Literal(Datum::Bool(false)), .. }] = &test[..]
+        && !expr.to_row_scalar().is_some_and(|it| EnumCall::of(&it).is_some())
     {
         *expr = TypedExpr::clone(body).with_collation(expr.collation());
     }

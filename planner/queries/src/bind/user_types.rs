@@ -1,10 +1,7 @@
 //! Binds user-defined types in expressions: type names, casts and the functions on these types.
 
 use cortex_functions::scalar::repeated::EACH_ELEMENT;
-use cortex_shard_api::{
-    Datum, Oid, SqlType, TypeMod,
-    value::{ArrayValue, enumerated::EnumValues, row_type::type_oid},
-};
+use cortex_shard_api::{Datum, Oid, SqlType, TypeMod, value::row_type::type_oid};
 use cortex_sql_parser::array_types::element_type;
 use sqlparser::ast::{DataType, Expr};
 
@@ -108,78 +105,6 @@ impl Binder<'_> {
             || self.namespace.catalog.row_type_name(value.ty).is_some();
         value.domain.oid().map(|it| it.0).or_else(|| is_named.then(|| type_oid(value.ty)))
     }
-
-    /// Binds `enum_first`, `enum_last` and `enum_range` from the type's definition.
-    pub(super) fn ask_enum(
-        &mut self,
-        name: &str,
-        args: &[TypedExpr],
-    ) -> Result<Option<TypedExpr>, PlanError> {
-        let Some(ty) = args.iter().map(|arg| arg.ty.ty).find(|ty| matches!(ty, SqlType::Enum(_)))
-        else {
-            return Ok(None);
-        };
-        let settings = self.settings;
-        let values = || {
-            let known = settings.enums.get(&ty.oid());
-            known.ok_or_else(|| {
-                PlanError::new(
-                    PlanErrorKind::Internal,
-                    format!("the values of type {} are not known", ty.sql_name()),
-                )
-            })
-        };
-        let value = |value: Option<&String>| -> Result<TypedExpr, PlanError> {
-            let value = match value {
-                Some(value) => Datum::Enum(values()?.usable(value)?.into()),
-                None => Datum::Null,
-            };
-            Ok(TypedExpr::literal(value, ty))
-        };
-        Ok(Some(match (name, args) {
-            ("enum_first", [_]) => value(values()?.values.first())?,
-            ("enum_last", [_]) => value(values()?.values.last())?,
-            ("enum_range", [_]) => range(ty, values()?, None, None)?,
-            ("enum_range", [first, last]) => match (&first.kind, &last.kind) {
-                (Kind::Literal(first), Kind::Literal(last)) => {
-                    let values = values()?;
-                    range(ty, values, bound(first, values)?, bound(last, values)?)?
-                }
-                _ => {
-                    let args = vec![range(ty, values()?, None, None)?, first.clone(), last.clone()];
-                    self.call("cortex_array_between", args, None, Clause::Select)?
-                }
-            },
-            _ => return Ok(None),
-        }))
-    }
-}
-
-/// Resolves a bound of `enum_range`; NULL leaves the range open.
-fn bound<'v>(value: &'v Datum, values: &'v EnumValues) -> Result<Option<&'v str>, PlanError> {
-    Ok(match value {
-        Datum::Enum(value) => Some(&**value),
-        Datum::Text(label) => Some(values.value(label)?),
-        _ => None,
-    })
-}
-
-fn range(
-    ty: SqlType,
-    values: &EnumValues,
-    first: Option<&str>,
-    last: Option<&str>,
-) -> Result<TypedExpr, PlanError> {
-    let is_inside = |value: &&String| {
-        first.is_none_or(|first| value.as_str() >= first)
-            && last.is_none_or(|last| value.as_str() <= last)
-    };
-    let mut elements = Vec::new();
-    for value in values.values.iter().filter(is_inside) {
-        elements.push(Datum::Enum(values.usable(value)?.into()));
-    }
-    let array = ArrayValue::flat(ty, elements);
-    Ok(TypedExpr::literal(Datum::Array(Box::new(array)), ty.array().unwrap_or(ty)))
 }
 
 pub(super) fn parsed(sql: &str) -> Result<Expr, PlanError> {

@@ -17,7 +17,10 @@ use cortex_shard_api::{
 use super::signature::{parameter_types, unmodified};
 use crate::{
     PlanError, PlanErrorKind,
-    bind::{Binder, TypedExpr, names::stand_in, syntax_marks::mark_call, typed::Kind},
+    bind::{
+        Binder, TypedExpr, enum_calls::EnumCall, names::stand_in, syntax_marks::mark_call,
+        typed::Kind,
+    },
     catalog::routines::{Routine, RoutineVolatility},
 };
 
@@ -161,8 +164,20 @@ impl Binder<'_> {
         self.take_in(unit, &mut expr).map(|()| expr)
     }
 
+    /// Passes a value to a program, and returns its register.
+    fn input(&mut self, unit: &mut Unit, value: TypedExpr) -> ScalarExpr {
+        let (position, ty) = (self.registers(1), value.ty);
+        unit.inputs.push((position, value));
+        ScalarExpr::Column { position, ty }
+    }
+
     /// Records the inputs and needs of an expression in its program.
     fn take_in(&mut self, unit: &mut Unit, expr: &mut ScalarExpr) -> Compiled<()> {
+        // ADD VALUE replaces the result, but cannot look into a program.
+        if let Some((call, result)) = EnumCall::of(expr) {
+            *expr = self.input(unit, call.marked(result.clone()));
+            return Ok(());
+        }
         children_mut(expr).into_iter().try_for_each(|it| self.take_in(unit, it))?;
         unit.add_needs(expr)?;
         match expr {
@@ -176,9 +191,7 @@ impl Binder<'_> {
                 if matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Enum(_))
                     && !value.is_null() =>
             {
-                let (position, ty) = (self.registers(1), *ty);
-                unit.inputs.push((position, TypedExpr::new(Kind::Literal(value.clone()), ty)));
-                *expr = ScalarExpr::Column { position, ty };
+                *expr = self.input(unit, TypedExpr::new(Kind::Literal(value.clone()), *ty));
             }
             _ => {}
         }

@@ -24,13 +24,14 @@ use super::{
     quote, relation_name, with_schemas,
 };
 use crate::{
-    bind::routines::signature::unmodified,
+    bind::{enum_calls::EnumCall, routines::signature::unmodified},
     catalog::{
         domain_casts::DomainCast,
         routines::{DeclaredType, ParameterMode, Routine},
         schema_objects::class_named_by,
         written_calls::{WrittenCall, marked_collation},
     },
+    query::expr::function_name,
 };
 
 impl<'a> Deparser<'a> {
@@ -111,6 +112,9 @@ impl<'a> Deparser<'a> {
                     .unwrap_or_else(|| Node::Not(self.node(arg).into())),
             },
             ScalarExpr::IsNull(arg) => Node::Test(self.node(arg).into(), "IS NULL"),
+            ScalarExpr::Case { .. } if let Some((call, _)) = EnumCall::of(expr) => {
+                self.built_in(call.name(), &[ScalarExpr::literal(Datum::Null, call.ty)])
+            }
             ScalarExpr::Case { .. }
                 if let Some(WrittenCall { routine, args, body }) = WrittenCall::of(expr) =>
             {
@@ -245,7 +249,7 @@ impl<'a> Deparser<'a> {
     /// Lowers a call that was written with keywords. Its arguments show no implicit casts.
     fn in_keyword_syntax(&self, call: &ScalarExpr) -> Option<Node<'a>> {
         let ScalarExpr::Call { function, args, .. } = call else { return None };
-        let syntax = match function.split(['(', '@']).next()? {
+        let syntax = match function_name(function) {
             "btrim" => Syntax::Trim("BOTH"),
             "ltrim" => Syntax::Trim("LEADING"),
             "rtrim" => Syntax::Trim("TRAILING"),
