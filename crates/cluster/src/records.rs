@@ -87,6 +87,9 @@ pub(super) struct ShardRecord {
     /// `Replica::position` of each replica that has reported one.
     #[serde(default)]
     pub positions: BTreeMap<NodeId, LogPosition>,
+    /// The shard's number in `Members::removals`.
+    #[serde(default)]
+    pub n_removals: u64,
 }
 
 impl ShardRecord {
@@ -115,6 +118,7 @@ impl ShardRecord {
             followers: Vec::new(),
             voters: BTreeSet::new(),
             lossless_since: None,
+            n_removals: 0,
             positions: BTreeMap::new(),
         }
     }

@@ -27,6 +27,8 @@ pub(super) struct ReplicaSet {
     /// `None`: the current term.
     lossless_since: Option<Term>,
     pub positions: BTreeMap<NodeId, LogPosition>,
+    /// The shard's number in `Members::removals`.
+    pub n_removals: u64,
 }
 
 impl ReplicaSet {
@@ -40,6 +42,7 @@ impl ReplicaSet {
             voters: BTreeSet::new(),
             lossless_since: None,
             positions: BTreeMap::new(),
+            n_removals: 0,
         }
     }
 
@@ -53,6 +56,7 @@ impl ReplicaSet {
             voters: record.voters.clone(),
             lossless_since: record.lossless_since.map(Term),
             positions: record.positions.clone(),
+            n_removals: record.n_removals,
         }
     }
 
@@ -64,6 +68,7 @@ impl ReplicaSet {
         record.voters = self.voters;
         record.lossless_since = self.lossless_since.map(|term| term.0);
         record.positions = self.positions;
+        record.n_removals = self.n_removals;
     }
 
     /// Returns `Replica::lossless_since`.
@@ -131,6 +136,7 @@ impl ReplicaSet {
                 self.followers.retain(|it| *it != node);
                 self.voters.remove(&node);
                 self.positions.remove(&node);
+                self.n_removals += 1;
             }
             ReplicaChange::AcceptOutdated(node) => drop(self.positions.remove(&node)),
             ReplicaChange::Lead(_, term)
@@ -149,6 +155,12 @@ impl ReplicaSet {
             }
             ReplicaChange::Elect(true) | ReplicaChange::Acknowledge { .. } => {}
             ReplicaChange::Admit(node) => admit(&mut self.voters, node),
+            ReplicaChange::AdmitCopy { n_removals, .. } if n_removals != self.n_removals => {
+                return Err(refused(format!("the replicas of shard {shard} have changed")));
+            }
+            ReplicaChange::AdmitCopy { node, .. } => {
+                return self.change(shard, ReplicaChange::Admit(node), records);
+            }
             ReplicaChange::While(voters, _) if voters != self.voters => {
                 return Err(refused(format!("the voters of shard {shard} have changed")));
             }
@@ -244,6 +256,29 @@ mod tests {
         assert_eq!(change(ReplicaChange::Lead(NodeId(3), Term(2))), (true, vec![1, 2, 3]));
         assert_eq!(change(ReplicaChange::Remove(NodeId(1))), (true, vec![2, 3]));
         assert_eq!(change(ReplicaChange::Elect(false)), (true, vec![]));
+    }
+
+    #[test]
+    fn delayed_admission_does_not_apply_to_a_replica_that_was_added_again() {
+        let (shard, node, mut records) = (ShardId(1), NodeId(2), records());
+        let mut record = ShardRecord::new(Identity([2; 16]), "process".to_owned());
+        records.shards.insert(ShardId(node.0), record.clone());
+        ReplicaSet { voters: [NodeId(1)].into(), ..held() }.store(&mut record);
+        let mut change = |change| {
+            let mut held = ReplicaSet::of(shard, &record);
+            let is_done = held.change(shard, change, &records).is_ok();
+            held.store(&mut record);
+            (is_done, record.voters.contains(&node))
+        };
+        let admit = |n_removals| {
+            ReplicaChange::AdmitCopy { node, n_removals }.only_while([NodeId(1)].into())
+        };
+        assert_eq!(change(admit(0)), (true, true));
+        assert_eq!(change(ReplicaChange::Remove(node)), (true, false));
+        assert_eq!(change(admit(1)), (false, false));
+        assert_eq!(change(ReplicaChange::Add(node)), (true, false));
+        assert_eq!(change(admit(0)), (false, false));
+        assert_eq!(change(admit(1)), (true, true));
     }
 
     #[test]

@@ -188,6 +188,9 @@ pub struct Members {
     /// Changes with each `MetaClient::revoke_copy_leases`, and with each meta leader.
     #[serde(with = "Since::<14>")]
     pub copies_epoch: u64,
+    /// The number of removed replicas of each shard that had any.
+    #[serde(with = "Since::<14>")]
+    pub removals: Vec<(ShardId, u64)>,
 }
 
 /// A process of any type, with the shard protocol versions that it supports.
@@ -269,6 +272,13 @@ pub enum ReplicaChange {
         node: NodeId,
         term: Term,
     },
+    /// `Admit`, unless the shard's number in `Members::removals` has changed. A delayed request
+    /// must not admit a node that was removed and added again, and has no data yet. Since
+    /// version 14.
+    AdmitCopy {
+        node: NodeId,
+        n_removals: u64,
+    },
 }
 
 /// A change of leader that an operator or a stopping process asked for.
@@ -307,6 +317,17 @@ impl Members {
     /// Returns the voters of a shard. Empty if the shard has no elections.
     pub fn voters_of(&self, shard: ShardId) -> BTreeSet<NodeId> {
         self.replicas_of(shard).filter(|it| it.votes).map(|it| it.node).collect()
+    }
+
+    /// Returns the change that makes a follower a voter, if these members are still current.
+    #[doc(hidden)]
+    pub fn admission(&self, shard: ShardId, node: NodeId) -> ReplicaChange {
+        let n_removals = self.removals.iter().find(|it| it.0 == shard).map_or(0, |it| it.1);
+        let change = match self.version {
+            14.. => ReplicaChange::AdmitCopy { node, n_removals },
+            _ => ReplicaChange::Admit(node),
+        };
+        change.only_while(self.voters_of(shard))
     }
 
     /// Returns the replicas of a shard, leader first.

@@ -69,6 +69,7 @@ impl MetaSession {
             ReplicaChange::Add(_)
             | ReplicaChange::Lead(..)
             | ReplicaChange::Admit(_)
+            | ReplicaChange::AdmitCopy { .. }
             | ReplicaChange::Renew(..)
             | ReplicaChange::Promote(_)
             | ReplicaChange::Acknowledge { .. }

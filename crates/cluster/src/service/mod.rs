@@ -566,6 +566,7 @@ impl MetaClient for MetaSession {
         });
         let shown = state.members.iter().filter(|((role, _), _)| *role != Role::Meta);
         let shown = shown.map(|((role, id), known)| state.show(*role, *id, known));
+        let removals = state.replicas.iter().map(|(shard, it)| (*shard, it.n_removals));
         Ok(Members {
             revision: state.revision,
             members: shown.collect(),
@@ -575,6 +576,7 @@ impl MetaClient for MetaSession {
             speakers: state.show_speakers(),
             holds: state.holds.keys().copied().collect(),
             copies_epoch: state.copy_leases.epoch,
+            removals: removals.filter(|it| it.1 > 0).collect(),
         })
     }
 
@@ -662,7 +664,8 @@ impl MetaClient for MetaSession {
         shard: ShardId,
         change: ReplicaChange,
     ) -> Result<(), ClusterError> {
-        if matches!(&change, ReplicaChange::While(_, it) if matches!(**it, ReplicaChange::Admit(_)))
+        if let ReplicaChange::While(_, inner) = &change
+            && matches!(**inner, ReplicaChange::Admit(_) | ReplicaChange::AdmitCopy { .. })
             && defers_admission(&self.service.state.lock().show_replicas(), shard)
         {
             return Err(refused(format!(

@@ -265,8 +265,9 @@ impl Host {
                 self.known.followers.difference(&self.known.voters).copied().collect();
             let can_vote = |node: &&NodeId| shard.can_admit(**node).now_or_never() == Some(true);
             if let Some(node) = newcomers.iter().find(can_vote) {
-                let voters = self.known.voters.clone();
-                meta.ask(self.at(), ReplicaChange::Admit(*node).only_while(voters));
+                let change =
+                    ReplicaChange::AdmitCopy { node: *node, n_removals: self.known.n_removals };
+                meta.ask(self.at(), change.only_while(self.known.voters.clone()));
             }
         }
     }

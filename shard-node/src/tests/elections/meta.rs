@@ -16,6 +16,7 @@ pub(super) struct Held {
     pub term: Term,
     pub followers: BTreeSet<NodeId>,
     pub voters: BTreeSet<NodeId>,
+    pub n_removals: u64,
 }
 
 impl Held {
@@ -26,9 +27,12 @@ impl Held {
             ReplicaChange::Add(node) => node != self.leader && self.followers.insert(node),
             ReplicaChange::Remove(node) => {
                 self.voters.retain(|it| *it != node || node == self.leader);
+                self.n_removals += 1;
                 self.followers.remove(&node)
             }
-            ReplicaChange::Admit(node) if self.holds(node) => {
+            ReplicaChange::AdmitCopy { node, n_removals }
+                if self.holds(node) && n_removals == self.n_removals =>
+            {
                 self.voters.insert(node);
                 true
             }

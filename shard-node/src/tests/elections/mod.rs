@@ -59,9 +59,10 @@ const ROUNDS: usize = 120;
 
 /// Seeds that found bugs: a hung disk that also blocked status requests for the log (5), two
 /// replicas that deposed each other forever (16), a replica that voted based on data it had before
-/// it was deleted (55), a leader that resumed a term whose last entries it had lost (160), and an
-/// idle leader that admitted no voter (1798429791).
-const FOUND: [u64; 5] = [5, 16, 55, 160, 1_798_429_791];
+/// it was deleted (55), a leader that resumed a term whose last entries it had lost (160), an
+/// idle leader that admitted no voter (1798429791), and a delayed admission of a replica that was
+/// removed and added again (1799576432).
+const FOUND: [u64; 6] = [5, 16, 55, 160, 1_798_429_791, 1_799_576_432];
 
 /// Fault-free rounds after which the replicas must have a leader and be equal.
 const HEALING_ROUNDS: usize = 600;
@@ -140,6 +141,7 @@ impl World {
             term: Term(1),
             followers: nodes[1..].iter().copied().collect(),
             voters: BTreeSet::from([nodes[0]]),
+            n_removals: 0,
         };
         let host = |replica| {
             Host::new(replica, network.clone(), rng.random_range(970..=1030), held.clone())

@@ -33,7 +33,7 @@ use cortex_errors::PgError;
 use cortex_shard_api::{
     ShardId,
     client::ShardClient,
-    cluster::{Identity, MemberState, Members, MetaClient, ReplicaChange, Role},
+    cluster::{Identity, MemberState, Members, MetaClient, Role},
     ids::{NodeId, Term},
     replica::{ReplicaRole, common_end},
 };
@@ -322,7 +322,7 @@ impl Host {
             let newcomers: Vec<NodeId> =
                 followers.iter().copied().filter(|it| votes && !voters.contains(it)).collect();
             let pause = if newcomers.is_empty() { TICK } else { ADMISSION_POLL };
-            self.admit(shard, &newcomers, voters.clone()).await;
+            self.admit(shard, &newcomers, &known).await;
             if Arc::ptr_eq(&known, &members.borrow()) {
                 let changed = timeout(pause, members.changed()).await;
                 changed.unwrap_or(Ok(())).context("membership updates have stopped")?;
@@ -331,7 +331,7 @@ impl Host {
     }
 
     /// Admits one follower that has caught up as a voter.
-    async fn admit(&self, shard: &Shard, newcomers: &[NodeId], voters: BTreeSet<NodeId>) {
+    async fn admit(&self, shard: &Shard, newcomers: &[NodeId], known: &Members) {
         let is_up = |node: &&NodeId| {
             self.members
                 .borrow()
@@ -340,11 +340,11 @@ impl Host {
         };
         // Two voters tolerate no failure, so a node's second voter waits for the copy of the third.
         let mut awaits_third = matches!(self.layout, Layout::Node)
-            && voters.len() == 1
+            && known.voters_of(shard.id()).len() == 1
             && newcomers.iter().filter(is_up).count() > 1;
         for node in newcomers {
             if shard.can_admit(*node).await && !std::mem::take(&mut awaits_third) {
-                let change = ReplicaChange::Admit(*node).only_while(voters);
+                let change = known.admission(shard.id(), *node);
                 if let Err(error) = self.meta.change_replicas(shard.id(), change).await {
                     tracing::debug!(shard = %shard.id(), %node, %error, "could not admit a voter");
                 }
