@@ -38,6 +38,18 @@ enum Unverified {
 }
 
 impl Ddl<'_> {
+    /// Edits the default and the checks of each domain. `edit` returns true if it changed any.
+    pub(crate) fn edit_domains(&mut self, edit: impl Fn(&Self, Vec<&mut ScalarExpr>) -> bool) {
+        let domains = self.catalog.types.values().filter(|it| it.domain().is_some());
+        for mut ty in Vec::from_iter(domains.map(|it| UserType::clone(it))) {
+            if let TypeDefinition::Domain(domain) = &mut ty.definition
+                && edit(self, domain.expressions_mut())
+            {
+                self.catalog.put_type(ty);
+            }
+        }
+    }
+
     pub(crate) fn create_domain(&mut self, command: &CreateDomain) -> Result<(), PlanError> {
         let (base, over) = match &command.named_type {
             None => (command.ty, None),

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 
 use cortex_query_planner::{
     PlanError,
-    catalog::{
-        Catalog, Domain, Table, TypeDefinition, UserType, domain_casts::DomainCast,
-        written_calls::inlined_routines,
-    },
+    catalog::{Catalog, Domain, Table, domain_casts::DomainCast, written_calls::inlined_routines},
 };
 use cortex_shard_api::{
     Oid, ScalarExpr,
@@ -38,13 +35,7 @@ impl Ddl<'_> {
         if changed.is_empty() {
             return Ok(());
         }
-        for mut ty in Vec::from_iter(self.catalog.types.values().map(|it| UserType::clone(it))) {
-            if let TypeDefinition::Domain(domain) = &mut ty.definition
-                && self.update_casts(domain.expressions_mut(), &changed)
-            {
-                self.catalog.put_type(ty);
-            }
-        }
+        self.edit_domains(|ddl, exprs| ddl.update_casts(exprs, &changed));
         let tables = Vec::from_iter(self.catalog.tables.keys().copied());
         tables.into_iter().try_for_each(|it| self.follow_domains_in(it, &changed))
     }

@@ -2,11 +2,7 @@
 //!
 //! As in PostgreSQL, stored rows are not checked again.
 
-use cortex_query_planner::{
-    PlanError,
-    bind::update_enum_calls,
-    catalog::{Table, TypeDefinition, UserType},
-};
+use cortex_query_planner::{PlanError, bind::update_enum_calls, catalog::Table};
 use cortex_shard_api::Oid;
 
 use super::Ddl;
@@ -14,14 +10,7 @@ use super::Ddl;
 impl Ddl<'_> {
     /// Updates all domains and tables after an enum type has got a new value.
     pub(crate) fn follow_enum_calls(&mut self) -> Result<(), PlanError> {
-        let domains = self.catalog.types.values().filter(|it| it.domain().is_some());
-        for mut ty in Vec::from_iter(domains.map(|it| UserType::clone(it))) {
-            if let TypeDefinition::Domain(domain) = &mut ty.definition
-                && update_enum_calls(domain.expressions_mut(), &self.catalog.enums)
-            {
-                self.catalog.put_type(ty);
-            }
-        }
+        self.edit_domains(|ddl, exprs| update_enum_calls(exprs, &ddl.catalog.enums));
         let tables = Vec::from_iter(self.catalog.tables.keys().copied());
         tables.into_iter().try_for_each(|it| self.follow_enum_calls_in(it))
     }

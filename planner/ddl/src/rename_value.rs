@@ -9,7 +9,7 @@ use cortex_functions::registry;
 use cortex_query_planner::{
     PlanError,
     catalog::{
-        Catalog, TypeDefinition, UserType,
+        Catalog, TypeDefinition,
         expressions::{index_expressions, visit_constants},
     },
 };
@@ -76,21 +76,14 @@ impl RenamedValue<'_> {
 impl Ddl<'_> {
     /// Replaces a renamed enum value in all domains and tables.
     pub(crate) fn replace_value(&mut self, value: &RenamedValue<'_>) -> Result<(), PlanError> {
-        let domains = self.catalog.types.values().filter(|ty| ty.domain().is_some());
-        for mut ty in domains.map(|ty| UserType::clone(ty)).collect::<Vec<_>>() {
-            if let TypeDefinition::Domain(domain) = &mut ty.definition
-                && value.replace_in(domain.expressions_mut())
-            {
-                self.catalog.put_type(ty);
-            }
-        }
+        self.edit_domains(|_, exprs| value.replace_in(exprs));
         let tables: Vec<Oid> = self.catalog.tables.keys().copied().collect();
         tables.into_iter().try_for_each(|table| self.replace_value_in(table, value))
     }
 
     /// Gives one table the values that were renamed or added since an earlier version.
     pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
-        let types = self.catalog.types.clone();
+        let (types, mut has_changed_enum) = (self.catalog.types.clone(), false);
         for (_, old, new) in before.types.changes(&types) {
             let Some((old, new)) = old.zip(new) else { continue };
             let (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) =
@@ -98,6 +91,7 @@ impl Ddl<'_> {
             else {
                 continue;
             };
+            has_changed_enum = true;
             let ty = new.sql_type().ty;
             for old in earlier.iter().filter(|it| values.binary_search(it).is_err()) {
                 if let Some(new) = values.iter().find(|it| place(it) == place(old)) {
@@ -105,7 +99,7 @@ impl Ddl<'_> {
                 }
             }
         }
-        self.follow_enum_calls_in(oid)
+        if has_changed_enum { self.follow_enum_calls_in(oid) } else { Ok(()) }
     }
 
     fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {

@@ -82,6 +82,10 @@ impl EnumCall {
         }
     }
 
+    fn result_for(self, known: &EnumValues) -> Datum {
+        self.result(self.selected(&known.values))
+    }
+
     fn constant(self, result: Datum) -> TypedExpr {
         let array = self.ty.array().filter(|_| matches!(self.function, Function::Range));
         TypedExpr::literal(result, array.unwrap_or(self.ty))
@@ -106,7 +110,7 @@ pub fn update_enum_calls(exprs: Vec<&mut ScalarExpr>, types: &EnumTypes) -> bool
         if let Some(known) = types.get(&call.ty.oid())
             && let ScalarExpr::Case { otherwise: Some(old), .. } = expr
         {
-            let new = ScalarExpr::literal(call.result(call.selected(&known.values)), old.ty().ty);
+            let new = ScalarExpr::literal(call.result_for(known), old.ty().ty);
             is_changed |= !new.is_same(old);
             **old = new;
         }
@@ -137,7 +141,7 @@ impl Binder<'_> {
             Ok::<_, PlanError>(call.constant(call.result(selected)))
         };
         let whole = || match is_stored {
-            true => Ok(call.marked(call.result(call.selected(&known.values)))),
+            true => Ok(call.marked(call.result_for(known))),
             false => constant(call.selected(&known.values)),
         };
         Ok(Some(match (function, args) {

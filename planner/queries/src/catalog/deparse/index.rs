@@ -11,7 +11,10 @@ use super::{
     Catalog, Deparser, Table, column_names, names::extension_prefix, operator_of, quote,
     quote_literal,
 };
-use crate::catalog::vector_classes::{VectorMethod, class_of};
+use crate::{
+    catalog::vector_classes::{VectorMethod, class_of},
+    query::expr::function_name,
+};
 
 /// Selects the part of an index to print.
 #[derive(Clone, Copy, Debug, Default)]
@@ -242,7 +245,7 @@ pub fn index_column_name(expr: &ScalarExpr, table: &Table) -> String {
         ScalarExpr::Column { position, .. } => table.descriptor.columns[*position].name.clone(),
         ScalarExpr::Cast { arg, .. } => index_column_name(arg, table),
         ScalarExpr::Call { function, .. } if operator_of(function).is_none() => {
-            function.split(['(', '@']).next().unwrap_or_default().to_owned()
+            function_name(function).to_owned()
         }
         _ => "expr".to_owned(),
     }
