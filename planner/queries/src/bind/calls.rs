@@ -21,6 +21,7 @@ use super::{
     repeated::Repeated,
     routines::call::{BoundArguments, Callee},
     typed::{AggregateCall, Frame, Kind, SortKey, TypedExpr, WindowCall},
+    types::holds_enum,
     within_group::{check_direct_level, is_hypothetical},
     write::change::MERGE_ACTION,
 };
@@ -730,9 +731,14 @@ pub(super) fn take_distinct_order(
             )
             .at(position));
         };
-        key.expr = arg.clone();
+        key.expr = value_of_labels(arg).unwrap_or(arg).clone();
     }
     Ok(())
+}
+
+/// Returns the enum value or array whose labels an argument holds. It gives their order.
+fn value_of_labels(arg: &TypedExpr) -> Option<&TypedExpr> {
+    Some(uncast(arg)).filter(|it| holds_enum(it.ty.ty) && !holds_enum(arg.ty.ty))
 }
 
 /// Strips implicit casts.
@@ -839,14 +845,17 @@ fn check_star(
     Ok(())
 }
 
-/// DISTINCT strings are aggregated in sorted order, even without ORDER BY.
+/// DISTINCT strings and labels are aggregated in sorted order, even without ORDER BY.
 pub(super) fn sort_distinct(
     name: &str,
     args: &[TypedExpr],
     order_by: &mut Vec<SortKey>,
 ) -> Result<(), PlanError> {
     if order_by.is_empty() && name.ends_with("agg") {
-        let keys = args.iter().map(|arg| Ok(arg.order()?.map(|_| arg.clone())));
+        let keys = args.iter().map(|arg| {
+            let collated = arg.order()?.map(|_| arg);
+            Ok(value_of_labels(arg).or(collated).cloned())
+        });
         let keys = keys.collect::<Result<Vec<_>, PlanError>>()?.into_iter().flatten();
         order_by.extend(keys.map(|expr| SortKey { expr, ascending: true, nulls_first: false }));
     }

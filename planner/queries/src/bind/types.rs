@@ -548,8 +548,8 @@ impl Binder<'_> {
         ty: SqlType,
     ) -> Result<TypedExpr, PlanError> {
         // Only calls that take any type want the labels of enum types.
-        let is_enum = matches!(arg.ty.ty, SqlType::Enum(_) | SqlType::Array(SqlType::Enum(_)));
-        let context = if is_enum { CastContext::Assignment } else { CastContext::Implicit };
+        let context =
+            if holds_enum(arg.ty.ty) { CastContext::Assignment } else { CastContext::Implicit };
         self.coerce(arg, TypeMod::plain(ty), context)
     }
 
@@ -677,6 +677,11 @@ fn check_known_to_cluster(ty: SqlType) -> Result<(), PlanError> {
         format!("type {} is not available until all processes are upgraded", ty.sql_name()),
         "Upgrade the remaining processes; cortex.nodes lists them.",
     ))
+}
+
+/// True for an enum type and for an array of one.
+pub(crate) fn holds_enum(ty: SqlType) -> bool {
+    matches!(ty.element().unwrap_or(ty), SqlType::Enum(_))
 }
 
 /// Casts of constants that mean the same in every session, so that pruning sees a plain constant.

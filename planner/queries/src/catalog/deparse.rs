@@ -83,12 +83,9 @@ static OPERATORS: LazyLock<HashMap<String, OperatorName>> = LazyLock::new(|| {
     let functions: HashMap<u32, String> = registry::functions()
         .into_iter()
         .map(|function| {
-            let args: Vec<&str> = function
-                .args
-                .iter()
-                .filter_map(|oid| SqlType::from_oid(*oid))
-                .map(SqlType::catalog_name)
-                .collect();
+            let name = |oid: &u32| SqlType::from_oid(*oid).map(SqlType::catalog_name);
+            let args: Option<Vec<&str>> = function.args.iter().map(name).collect();
+            let args = args.unwrap_or_default();
             (function.oid, format!("{}({})", function.name, args.join(",")))
         })
         .collect();
@@ -149,7 +146,7 @@ fn is_subscript(function: &str) -> bool {
 
 fn operator_of(function: &str) -> Option<OperatorName> {
     let written = as_written(function);
-    // Polymorphic array and enum functions are listed without argument types.
+    // Polymorphic functions are listed without argument types.
     let any = || OPERATORS.get(&*format!("{}()", written.split('(').next().unwrap_or_default()));
     OPERATORS.get(&*written).or_else(any).copied()
 }

@@ -95,7 +95,7 @@ pub(super) fn function(
         }
     };
     let candidate = &candidates[chosen];
-    choice(candidate.item, &candidate.args, candidate.item.returns, args)
+    choice(candidate.item, &candidate.args, candidate.item, args)
 }
 
 /// `function f(integer, text) does not exist`
@@ -189,7 +189,7 @@ pub(super) fn operator(
         };
     let candidate = &candidates[chosen];
     let procedure = &facts.procedures[facts.by_oid[&candidate.item.function]];
-    choice(candidate.item, &candidate.args, procedure.returns, &given)
+    choice(candidate.item, &candidate.args, procedure, &given)
 }
 
 /// Like `select`. Extensions exist in every database, so a call that is unambiguous without them
@@ -486,7 +486,7 @@ fn polymorphic_types(declared: &[ArgType], given: &[SqlType]) -> Result<Polymorp
 fn choice<'a, T>(
     item: &'a T,
     declared: &[ArgType],
-    returns: ArgType,
+    procedure: &Procedure,
     given: &[SqlType],
 ) -> Result<Choice<'a, T>, ResolveError> {
     let types = polymorphic_types(declared, given).map_err(ResolveError::TypeMismatch)?;
@@ -495,10 +495,19 @@ fn choice<'a, T>(
         .zip(given)
         .map(|(declared, given)| concrete(*declared, Some(*given), types))
         .collect::<Result<Vec<_>, _>>()?;
-    let returns_given = returns.is_polymorphic();
-    let returns = concrete(returns, None, types)?;
-    let arg_types = arg_types.into_iter().map(|ty| if returns_given { ty } else { labelled(ty) });
+    let keeps_enums = takes_enum_values(procedure);
+    let returns = concrete(procedure.returns, None, types)?;
+    let arg_types = arg_types.into_iter().map(|ty| if keeps_enums { ty } else { labelled(ty) });
     Ok(Choice { item, arg_types: arg_types.collect(), returns })
+}
+
+/// True for a function that returns, compares or counts its polymorphic arguments. Labels would
+/// not do: they sort differently, and RENAME VALUE does not find them in a stored expression.
+fn takes_enum_values(procedure: &Procedure) -> bool {
+    let name = procedure.name;
+    procedure.returns.is_polymorphic()
+        || name.starts_with("array") && !name.starts_with("array_to_")
+        || matches!(name, "cardinality" | "generate_subscripts" | "width_bucket")
 }
 
 /// Polymorphic functions that convert their argument receive the label of an enum value.

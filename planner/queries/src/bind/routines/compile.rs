@@ -19,7 +19,7 @@ use crate::{
     PlanError, PlanErrorKind,
     bind::{
         Binder, TypedExpr, enum_calls::EnumCall, names::stand_in, syntax_marks::mark_call,
-        typed::Kind,
+        typed::Kind, types::holds_enum,
     },
     catalog::routines::{Routine, RoutineVolatility},
 };
@@ -187,10 +187,7 @@ impl Binder<'_> {
                 unit.inputs.push((*position, stand_in(*position, *ty)));
             }
             // RENAME VALUE replaces constants, but cannot look into a program.
-            ScalarExpr::Literal { value, ty }
-                if matches!(ty.ty.element().unwrap_or(ty.ty), SqlType::Enum(_))
-                    && !value.is_null() =>
-            {
+            ScalarExpr::Literal { value, ty } if holds_enum(ty.ty) && !value.is_null() => {
                 *expr = self.input(unit, TypedExpr::new(Kind::Literal(value.clone()), *ty));
             }
             _ => {}

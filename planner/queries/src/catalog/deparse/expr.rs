@@ -24,7 +24,7 @@ use super::{
     quote, relation_name, with_schemas,
 };
 use crate::{
-    bind::{enum_calls::EnumCall, routines::signature::unmodified},
+    bind::{enum_calls::EnumCall, routines::signature::unmodified, types::holds_enum},
     catalog::{
         domain_casts::DomainCast,
         routines::{DeclaredType, ParameterMode, Routine},
@@ -213,6 +213,8 @@ impl<'a> Deparser<'a> {
     }
 
     fn call(&self, function: &str, args: &[ScalarExpr], ty: TypeMod) -> Node<'a> {
+        let written = without_label_casts(function, args);
+        let args = written.as_deref().unwrap_or(args);
         if let Some((word @ ("any" | "all"), inner)) = function.split_once(':')
             && let (Some(operator), [left, array]) = (operator_of(inner), args)
         {
@@ -390,6 +392,24 @@ pub(super) fn uncast(mut expr: &ScalarExpr) -> &ScalarExpr {
         expr = arg;
     }
     expr
+}
+
+/// Removes the implicit casts that give the labels of enum values to a call that takes any type.
+/// Returns `None` if there is no such cast, or if the call needs it.
+fn without_label_casts(signature: &str, args: &[ScalarExpr]) -> Option<Vec<ScalarExpr>> {
+    let is_label = |arg: &ScalarExpr| holds_enum(uncast(arg).ty().ty) && !holds_enum(arg.ty().ty);
+    if !args.iter().any(is_label) {
+        return None;
+    }
+    let args =
+        Vec::from_iter(args.iter().map(|it| if is_label(it) { uncast(it) } else { it }.clone()));
+    let call = match (operator_of(signature), &types_of(&args)[..]) {
+        (Some(operator), [left, right]) => {
+            registry::resolve_operator(operator.name, Some(*left), *right)
+        }
+        (_, types) => registry::resolve_function(function_name(signature), types),
+    };
+    call.is_ok_and(|it| it.signature == signature).then_some(args)
 }
 
 /// Returns the operator and the operands of a binary operation.
