@@ -109,6 +109,15 @@ impl Assignment {
     }
 }
 
+/// True if two versions of the members hide a removal, because the replica is in both or in neither.
+fn has_missed_removal(old: &Members, new: &Members, shard: ShardId) -> bool {
+    let n_removals =
+        |of: &Members| of.removals.iter().find(|it| it.0 == shard).map_or(0, |it| it.1);
+    let remains = |node: NodeId| new.replicas_of(shard).any(|it| it.node == node);
+    let n_seen = old.replicas_of(shard).filter(|it| !remains(it.node)).count();
+    n_removals(new) > n_removals(old) + n_seen as u64
+}
+
 /// This process's view of the cluster membership.
 pub(super) type MembersWatch = watch::Receiver<Arc<Members>>;
 
@@ -262,11 +271,16 @@ impl Host {
         let others = RemoteShards::new(self.cluster, format!("shard {id}"), self.tls.as_ref());
         let mut copies: BTreeMap<ShardId, Follower> = BTreeMap::new();
         let (_sweeper, mut followed) = (shard.sweep(), None);
+        let mut known = members.borrow().clone();
         loop {
-            let known = members.borrow_and_update().clone();
+            let previous = std::mem::replace(&mut known, members.borrow_and_update().clone());
             let duty = Assignment::of(&known, id, self.node);
             let Assignment::Lead { term, followers, voters } = &duty else { return Ok(()) };
             let (term, votes) = (*term, !voters.is_empty());
+            if has_missed_removal(&previous, &known, id) {
+                // The progress of a deleted copy must not earn its successor a vote.
+                shard.keep_followers(&Vec::from_iter(voters.iter().copied()));
+            }
             shard.keep_followers(followers);
             shard.set_cluster_version(known.version);
             if self.may_lead(shard, term) {
@@ -521,4 +535,38 @@ fn without(members: &Members, shard: ShardId) -> Members {
     let mut members = members.clone();
     members.members.retain(|it| !(it.role == Role::Shard && it.id == shard.0));
     members
+}
+
+#[cfg(test)]
+mod tests {
+    use cortex_shard_api::cluster::Replica;
+
+    use super::*;
+
+    const SHARD: ShardId = ShardId(1);
+
+    fn members(nodes: &[u32], n_removals: u64) -> Members {
+        let replica = |node: &u32| Replica {
+            shard: SHARD,
+            node: NodeId(*node),
+            address: String::new(),
+            state: MemberState::Up,
+            leads: *node == 1,
+            term: Term(1),
+            votes: *node == 1,
+            position: None,
+            lossless_since: Term(0),
+        };
+        let replicas = nodes.iter().map(replica).collect();
+        Members { replicas, removals: vec![(SHARD, n_removals)], ..Members::default() }
+    }
+
+    #[test]
+    fn leader_notices_a_replica_that_was_removed_and_added_again() {
+        let is_missed = |new: Members| has_missed_removal(&members(&[1, 2, 3], 5), &new, SHARD);
+        assert!(!is_missed(members(&[1, 2, 3, 4], 5)));
+        assert!(!is_missed(members(&[1, 2], 6)));
+        assert!(is_missed(members(&[1, 2, 3], 6)));
+        assert!(is_missed(members(&[1, 2], 7)));
+    }
 }
