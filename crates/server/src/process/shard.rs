@@ -159,9 +159,12 @@ async fn add_replica(
     shard: ShardId,
     node: NodeId,
 ) -> Result<(), ClusterError> {
-    let members = meta.members(0, Duration::ZERO).await?;
-    if members.replicas_of(shard).any(|replica| replica.node == node) {
+    // A check before the request would race with `cortex.add_replica`, and with a delayed attempt.
+    let result = meta.change_replicas(shard, ReplicaChange::Add(node)).await;
+    if let Err(ClusterError::Refused { .. }) = result
+        && meta.members(0, Duration::ZERO).await?.replicas_of(shard).any(|it| it.node == node)
+    {
         return Ok(());
     }
-    meta.change_replicas(shard, ReplicaChange::Add(node)).await
+    result
 }

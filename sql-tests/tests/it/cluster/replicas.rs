@@ -82,9 +82,12 @@ fn a_replica_of_its_own_takes_over() -> Result<()> {
     ] {
         client.simple(sql)?;
     }
-    cluster.add_replica(1)?;
+    let replica = cluster.add_replica(1)?;
     let lag = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
     await_value(&mut client, lag, "1").with_context(|| cluster.logs())?;
+    // The process requests its replica again, and must accept that it has one.
+    cluster.kill(replica)?;
+    cluster.restart(replica)?;
     client.simple("DROP TABLE gone")?;
     client.simple("DELETE FROM people WHERE city = 'c4'")?;
     client.simple("ALTER TABLE people ADD COLUMN age int DEFAULT 7")?;
