@@ -9,7 +9,7 @@ use cortex_functions::registry;
 use cortex_query_planner::{
     PlanError,
     catalog::{
-        Catalog, TypeDefinition,
+        Catalog, Table, TypeDefinition,
         expressions::{index_expressions, visit_constants},
     },
 };
@@ -32,7 +32,8 @@ impl RenamedValue<'_> {
     /// Replaces the old value in a value or an array of the type. Returns whether it was there.
     fn replace(&self, value: &mut Datum) -> bool {
         match value {
-            Datum::Enum(stored) if **stored == *self.old => {
+            // A temporary table can have the label of an even earlier version.
+            Datum::Enum(stored) if place(stored) == place(self.old) && **stored != *self.new => {
                 *stored = self.new.into();
                 true
             }
@@ -84,6 +85,7 @@ impl Ddl<'_> {
     /// Gives one table the values that were renamed or added since an earlier version.
     pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
         let (types, mut has_changed_enum) = (self.catalog.types.clone(), false);
+        let mut renamed = Vec::new();
         for (_, old, new) in before.types.changes(&types) {
             let Some((old, new)) = old.zip(new) else { continue };
             let (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) =
@@ -95,11 +97,34 @@ impl Ddl<'_> {
             let ty = new.sql_type().ty;
             for old in earlier.iter().filter(|it| values.binary_search(it).is_err()) {
                 if let Some(new) = values.iter().find(|it| place(it) == place(old)) {
-                    self.replace_value_in(oid, &RenamedValue { ty, old, new })?;
+                    renamed.push(RenamedValue { ty, old, new });
                 }
             }
         }
+        if !renamed.is_empty() {
+            renamed.iter().try_for_each(|it| self.replace_value_in(oid, it))?;
+            self.follow_labels_in_bounds(oid, &renamed)?;
+        }
         if has_changed_enum { self.follow_enum_calls_in(oid) } else { Ok(()) }
+    }
+
+    /// Derives the bounds of a partition whose ancestors and siblings may not have followed yet.
+    fn follow_labels_in_bounds(
+        &mut self,
+        oid: Oid,
+        renamed: &[RenamedValue<'_>],
+    ) -> Result<(), PlanError> {
+        let (table, mut followed) = (self.table_by_oid(oid)?, self.catalog.clone());
+        for ancestor in self.catalog.ancestors(&table) {
+            for relative in self.catalog.children(ancestor.descriptor.oid).chain([ancestor]) {
+                let mut relative = Table::clone(relative);
+                for value in renamed {
+                    value.replace_in(relative.expressions_mut());
+                }
+                followed.put_table(relative);
+            }
+        }
+        self.set_bounds(oid, followed.bounds_of(&table)?).map(drop)
     }
 
     fn replace_value_in(&mut self, oid: Oid, value: &RenamedValue<'_>) -> Result<(), PlanError> {

@@ -83,7 +83,13 @@ fn outdated_in(env: &Environment<'_>, plan: &PreparedPlan) -> BTreeSet<Oid> {
         used.extend(plan.plan.tables_used());
         let subplans = plan.access.command.iter().flat_map(|it| &it.subplans);
         used.extend(subplans.flat_map(|it| it.query.tables_read()));
-        outdated.retain(|it| used.contains(it));
+        // A row that is inserted into a partitioned table is routed by the bounds of all partitions.
+        let catalog = env.catalog();
+        let has_used_ancestor = |oid: &Oid| {
+            let ancestors = catalog.tables.get(oid).map(|it| catalog.ancestors(it));
+            ancestors.into_iter().flatten().any(|it| used.contains(&it.descriptor.oid))
+        };
+        outdated.retain(|it| used.contains(it) || has_used_ancestor(it));
     }
     outdated
 }

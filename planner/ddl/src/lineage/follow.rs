@@ -10,7 +10,7 @@ use cortex_query_planner::{
     PlanError, PlanErrorKind,
     catalog::{Catalog, Table, edit::Grouped},
 };
-use cortex_shard_api::{Oid, descriptor::CheckDescriptor};
+use cortex_shard_api::{Oid, descriptor::CheckDescriptor, partition::Bound};
 
 use super::{
     ANCESTORS_MAX,
@@ -258,17 +258,33 @@ impl Ddl<'_> {
         tables.extend(defaults.map(|it| it.descriptor.oid));
         let mut pending = VecDeque::from_iter(tables);
         while let Some(oid) = pending.pop_front() {
-            let table = self.table_by_oid(oid)?;
-            let bounds = self.catalog.bounds_of(&table)?;
-            // Expressions have no equality of their own.
-            if format!("{bounds:?}") != format!("{:?}", table.descriptor.bounds) {
-                let mut table = self.next_locked(oid)?;
-                Arc::make_mut(&mut table.descriptor).bounds = bounds;
-                self.catalog.put_table(table);
+            let bounds = self.catalog.bounds_of(&*self.table_by_oid(oid)?)?;
+            if self.set_bounds(oid, bounds)? {
                 pending.extend(self.children_of(oid));
             }
         }
         Ok(())
+    }
+
+    /// Stores the bounds that shards check. Returns true if they have changed.
+    pub(crate) fn set_bounds(&mut self, oid: Oid, bounds: Vec<Bound>) -> Result<bool, PlanError> {
+        // Expressions have no equality of their own.
+        if format!("{bounds:?}") == format!("{:?}", self.table_by_oid(oid)?.descriptor.bounds) {
+            return Ok(false);
+        }
+        // A renamed enum value changes both the rows and the bounds that they must meet.
+        for work in &mut self.work {
+            if let Work::Convert { to, .. } = work
+                && to.oid == oid
+                && !to.bounds.is_empty()
+            {
+                Arc::make_mut(to).bounds.clone_from(&bounds);
+            }
+        }
+        let mut table = self.next_locked(oid)?;
+        Arc::make_mut(&mut table.descriptor).bounds = bounds;
+        self.catalog.put_table(table);
+        Ok(true)
     }
 
     /// Returns the tables that have gained or lost a child.
