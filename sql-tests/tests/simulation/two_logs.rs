@@ -11,7 +11,7 @@ use futures::{
 
 use crate::{
     client::{Client, integers},
-    cluster::eventually,
+    cluster::{eventually, separate_leaders},
     faults, promotions,
     scripts::{
         DAMAGE, HOME, SETTLE, UNTIL_HEALED, at_entry_with, at_next_entry, clients, leader_of, read,
@@ -137,6 +137,8 @@ async fn fail_over(client: &mut Client) -> Result<()> {
 /// validation has expired, and a switchover of `HOME` waits meanwhile.
 pub async fn switchover_during_slow_stage() -> Result<()> {
     let [mut client, mut operator] = clients();
+    // The slow process must not delay the validations of `HOME` too.
+    separate_leaders(&mut operator).await?;
     let (slow, gateway) = (leader_of(ShardId(2))?, client.gateway);
     sleep(3 * SETTLE).await;
     // The shard of the last write carries the notification.
