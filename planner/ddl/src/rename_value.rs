@@ -11,9 +11,12 @@ use cortex_query_planner::{
     catalog::{
         Catalog, Table, TypeDefinition,
         expressions::{index_expressions, visit_constants},
+        lineage::BoundClause,
     },
 };
-use cortex_shard_api::{Datum, Oid, ScalarExpr, SqlType, TypeMod, value::enumerated::place};
+use cortex_shard_api::{
+    Datum, Oid, ScalarExpr, SqlType, TableDescriptor, TypeMod, value::enumerated::place,
+};
 
 use super::{Ddl, Work, placement::same_columns};
 
@@ -84,17 +87,18 @@ impl Ddl<'_> {
 
     /// Gives one table the values that were renamed or added since an earlier version.
     pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
-        let (types, mut has_changed_enum) = (self.catalog.types.clone(), false);
+        let types = self.catalog.types.clone();
+        let changes = before.types.changes(&types);
+        let enums = Vec::from_iter(changes.filter_map(|(_, old, new)| {
+            match (&old?.definition, &new?.definition) {
+                (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) => {
+                    Some((new?.sql_type().ty, earlier, values))
+                }
+                _ => None,
+            }
+        }));
         let mut renamed = Vec::new();
-        for (_, old, new) in before.types.changes(&types) {
-            let Some((old, new)) = old.zip(new) else { continue };
-            let (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) =
-                (&old.definition, &new.definition)
-            else {
-                continue;
-            };
-            has_changed_enum = true;
-            let ty = new.sql_type().ty;
+        for &(ty, earlier, values) in &enums {
             for old in earlier.iter().filter(|it| values.binary_search(it).is_err()) {
                 if let Some(new) = values.iter().find(|it| place(it) == place(old)) {
                     renamed.push(RenamedValue { ty, old, new });
@@ -105,7 +109,7 @@ impl Ddl<'_> {
             renamed.iter().try_for_each(|it| self.replace_value_in(oid, it))?;
             self.follow_labels_in_bounds(oid, &renamed)?;
         }
-        if has_changed_enum { self.follow_enum_calls_in(oid) } else { Ok(()) }
+        if enums.is_empty() { Ok(()) } else { self.follow_enum_calls_in(oid) }
     }
 
     /// Derives the bounds of a partition whose ancestors and siblings may not have followed yet.
@@ -115,8 +119,12 @@ impl Ddl<'_> {
         renamed: &[RenamedValue<'_>],
     ) -> Result<(), PlanError> {
         let (table, mut followed) = (self.table_by_oid(oid)?, self.catalog.clone());
-        for ancestor in self.catalog.ancestors(&table) {
-            for relative in self.catalog.children(ancestor.descriptor.oid).chain([ancestor]) {
+        for member in self.catalog.ancestors(&table).into_iter().chain([&table]) {
+            // Only the bounds of a default partition depend on its siblings.
+            let is_default = matches!(member.lineage.bound, Some(BoundClause::Default));
+            let parent = self.catalog.parents(member).filter(|_| is_default);
+            let siblings = parent.flat_map(|it| self.catalog.children(it.descriptor.oid));
+            for relative in siblings.chain([member]) {
                 let mut relative = Table::clone(relative);
                 for value in renamed {
                     value.replace_in(relative.expressions_mut());
@@ -161,7 +169,9 @@ impl Ddl<'_> {
                 }
             }
             self.move_storage(&mut table)?;
-            let to = table.descriptor.clone();
+            // Each row stays in its partition, whose bounds get the new label later.
+            let to =
+                Arc::new(TableDescriptor { bounds: Vec::new(), ..(*table.descriptor).clone() });
             self.work.push(Work::Convert { from, to, columns: columns.into() });
         }
         self.catalog.put_table(table);

@@ -272,15 +272,6 @@ impl Ddl<'_> {
         if format!("{bounds:?}") == format!("{:?}", self.table_by_oid(oid)?.descriptor.bounds) {
             return Ok(false);
         }
-        // A renamed enum value changes both the rows and the bounds that they must meet.
-        for work in &mut self.work {
-            if let Work::Convert { to, .. } = work
-                && to.oid == oid
-                && !to.bounds.is_empty()
-            {
-                Arc::make_mut(to).bounds.clone_from(&bounds);
-            }
-        }
         let mut table = self.next_locked(oid)?;
         Arc::make_mut(&mut table.descriptor).bounds = bounds;
         self.catalog.put_table(table);
