@@ -100,7 +100,7 @@ fn needs_of(expr: &ScalarExpr) -> Compiled<Needs> {
         _ if record::is_in(expr.ty().ty) => refuse("it computes a value of a composite type"),
         ScalarExpr::Call { function, .. } => needs_of_call(function, names_object),
         ScalarExpr::Cast { arg, to, .. } if !is_immutable_cast(arg.ty().ty, to.ty) => {
-            if matches!(element(to.ty), SqlType::Enum(_)) || names_object {
+            if holds_enum(to.ty) || names_object {
                 let (from, to) = (arg.ty().ty.sql_name(), to.ty.sql_name());
                 return refuse(format!("its cast from {from} to {to} reads the catalog"));
             }
