@@ -94,6 +94,17 @@ pub async fn separate_leaders(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
+/// Returns an unused shard key of a table that belongs to a shard.
+pub async fn new_tenant_on(client: &mut Client, table: &str, shard: ShardId) -> Result<i64> {
+    let locate =
+        |tenant| format!("SELECT shard_id FROM cortex.locate_tenant('{table}', '{tenant}')");
+    let mut tenant = 100;
+    while integers(&client.run(locate(tenant)).await?, 0) != [i64::from(shard.0)] {
+        tenant += 1;
+    }
+    Ok(tenant)
+}
+
 /// Succeeds if a shard has one leader and all three replicas have the same log at this moment.
 pub fn check_converged(shard: ShardId) -> Result<()> {
     let mut statuses = Vec::new();

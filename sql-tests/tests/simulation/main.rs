@@ -28,6 +28,7 @@ mod scenario;
 mod scripts;
 mod stale_catalogs;
 mod two_logs;
+mod undone_writes;
 mod workloads;
 mod world;
 
@@ -177,6 +178,11 @@ fn asynchronous_promotion_keeps_older_rows() -> Result<()> {
 #[test]
 fn gateway_loads_schema_changes_that_it_missed() -> Result<()> {
     check(stale_catalogs::run, &[0, 1])
+}
+
+#[test]
+fn undone_writes_do_not_make_a_commit_partial() -> Result<()> {
+    check(undone_writes::run, &seeds(0..undone_writes::N_SCENARIOS)?)
 }
 
 fn check(scenario: impl runner::Scenario, seeds: &[u64]) -> Result<()> {

@@ -8,7 +8,7 @@ use futures::future::{join, try_join, try_join_all, try_join3};
 
 use crate::{
     client::{Client, integers},
-    cluster::{DATA_SHARDS, eventually, separate_leaders},
+    cluster::{DATA_SHARDS, eventually, new_tenant_on, separate_leaders},
     runner::SEED,
     scripts::{self, SETTLE, UNTIL_HEALED, at_next_entry, clients, leader_of},
     world::{
@@ -75,17 +75,6 @@ async fn create_tables(client: &mut Client, key: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns a tenant of a shard that has no row yet.
-async fn new_tenant_on(client: &mut Client, shard: ShardId) -> Result<i64> {
-    let locate =
-        |tenant| format!("SELECT shard_id FROM cortex.locate_tenant('moving', '{tenant}')");
-    let mut tenant = 100;
-    while integers(&client.run(locate(tenant)).await?, 0) != [i64::from(shard.0)] {
-        tenant += 1;
-    }
-    Ok(tenant)
-}
-
 /// The seed selects the scenario.
 pub async fn run() -> Result<()> {
     match SEED.get() % N_SCENARIOS {
@@ -107,7 +96,7 @@ async fn on_lagging_followers() -> Result<()> {
     create_tables(&mut mover, "id").await?;
     let mut tenants = Vec::new();
     for shard in DATA_SHARDS {
-        tenants.push(new_tenant_on(&mut mover, shard).await?);
+        tenants.push(new_tenant_on(&mut mover, "moving", shard).await?);
     }
     reader.run("SET cortex.read_from = 'replica'").await?;
     for follower in leader_of(DATA_SHARDS[1])?.peers() {
@@ -130,8 +119,8 @@ async fn during_failover(failed: ShardId) -> Result<()> {
     let ([mut mover, mut reader], [first, second]) = (clients(), DATA_SHARDS);
     create_tables(&mut mover, "tenant, id").await?;
     separate_leaders(&mut mover).await?;
-    let new = new_tenant_on(&mut mover, first).await?;
-    let old = new_tenant_on(&mut mover, second).await?;
+    let new = new_tenant_on(&mut mover, "moving", first).await?;
+    let old = new_tenant_on(&mut mover, "moving", second).await?;
     mover.run(format!("UPDATE moving SET tenant = {old} WHERE id = 1")).await?;
     // The audit of that commit logs entries too.
     sleep(3 * SETTLE).await;
@@ -164,8 +153,8 @@ async fn during_failover(failed: ShardId) -> Result<()> {
 async fn after_partial_commit(new_id: &str, failed: &[&'static Process]) -> Result<()> {
     let ([mut mover, mut rival], [first, second]) = (clients(), DATA_SHARDS);
     create_tables(&mut mover, "id").await?;
-    let old = new_tenant_on(&mut mover, first).await?;
-    let new = new_tenant_on(&mut mover, second).await?;
+    let old = new_tenant_on(&mut mover, "moving", first).await?;
+    let new = new_tenant_on(&mut mover, "moving", second).await?;
     let insert = format!("INSERT INTO moving VALUES ({new}, 0, -1) ON CONFLICT DO NOTHING");
     // The second row keeps its key, so the delete must commit first.
     mover.run(format!("INSERT INTO moving VALUES ({old}, 0, 0), ({old}, -2, 0)")).await?;

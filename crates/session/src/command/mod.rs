@@ -33,7 +33,7 @@ use super::{
     routines::{served::CallQueue, triggers::with_triggers},
     session::Session,
     transaction::{
-        SavepointState,
+        SavepointState, UndoPoint,
         block::{restore_state, saved_state},
     },
     write::{RETRIES_MAX, concurrent_update, undo_from},
@@ -127,7 +127,7 @@ pub(crate) struct CommandPlan {
 
 /// The state of a session before work that may have to be undone.
 pub(crate) struct Checkpoint {
-    mark: u32,
+    start: UndoPoint,
     saved: SavepointState,
     n_notices: usize,
     fetches: u64,
@@ -135,10 +135,10 @@ pub(crate) struct Checkpoint {
 
 impl Checkpoint {
     pub fn new(session: &mut Session) -> Result<Checkpoint, PgError> {
-        let mark = session.ensure_transaction().mark + 1;
+        let start = session.ensure_transaction().undo_point();
         session.take_setting_changes()?;
         Ok(Checkpoint {
-            mark,
+            start,
             saved: saved_state(session),
             n_notices: session.notices.count(),
             fetches: session.names().fetches(),
@@ -156,7 +156,7 @@ impl Checkpoint {
     /// Undoes what a savepoint would, but keeps the command's row locks and all advisory locks.
     /// The next attempt would otherwise wait for them again.
     pub async fn restore(self, session: &mut Session) -> Result<(), PgError> {
-        undo_from(&session.gateway, session.transaction.as_mut(), self.mark).await?;
+        undo_from(&session.gateway, session.transaction.as_mut(), self.start).await?;
         session.functions.take_changes();
         session.notices.truncate(self.n_notices);
         restore_state(session, self.saved)?;

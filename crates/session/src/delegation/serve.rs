@@ -189,7 +189,7 @@ async fn run_all(
             last = plan_of(pooled, &statement).ok();
         }
         let (session, prepared) = (&mut pooled.session, last.as_ref().ok_or(Stop::Declined)?);
-        let mark = session.ensure_transaction().mark + 1;
+        let start = session.ensure_transaction().undo_point();
         if !answer.results.is_empty() {
             session.functions.effects.use_up();
         }
@@ -198,7 +198,7 @@ async fn run_all(
             Ok(done) => answer.results.push(done),
             Err(error) if session.is_leaving(&error) || error.is_stale => {
                 session.functions.restore_current_values(current_values);
-                let undone = undo_from(&session.gateway, session.transaction.as_mut(), mark).await;
+                let undone = undo_from(&session.gateway, session.transaction.as_mut(), start).await;
                 return Err(if undone.is_ok() { Stop::Declined } else { Stop::AllDeclined });
             }
             Err(error) => return Err(Stop::Failed(error)),

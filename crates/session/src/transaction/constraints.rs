@@ -217,7 +217,7 @@ async fn check_deferred_once(
     if tables.is_empty() {
         return Ok(BTreeSet::new());
     }
-    let mark = transaction.next_mark();
+    let start = transaction.begin_attempt();
     let mut has_remote_checks = false;
     let mut checked = check_on_shards(session, &tables, constraints, &mut has_remote_checks).await;
     if checked.is_ok() {
@@ -225,7 +225,7 @@ async fn check_deferred_once(
     }
     // The shards count their checks as done, and the caller may repeat them.
     if checked.is_err() && has_remote_checks {
-        undo_from(&session.gateway, session.transaction.as_mut(), mark).await?;
+        undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
     }
     checked
 }

@@ -59,7 +59,7 @@ impl Transaction {
 
     /// Moves the newest savepoint before the later statements that a delegate has already run.
     pub(crate) fn backdate_savepoint(&mut self, passed: PassedSavepoint) {
-        self.savepoints.last_mut().into_iter().for_each(|it| it.mark = passed.mark);
+        self.savepoints.last_mut().into_iter().for_each(|it| it.point.mark = passed.mark);
     }
 
     pub(crate) fn lend_to(&self, shard: ShardId) -> LentTransaction {

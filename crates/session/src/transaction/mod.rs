@@ -26,6 +26,7 @@ pub(crate) mod standbys;
 
 pub(crate) mod exported;
 pub(crate) mod lock_table;
+mod undo;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,6 +50,7 @@ use cortex_shard_api::{
 use futures::future::join_all;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::undo::UndoPoint;
 use self::{exported::Snapshot, serializable::Footprint};
 use super::settings::Mark;
 use crate::{
@@ -164,12 +166,10 @@ pub(crate) struct Transaction {
     pub reads_primary_copies: bool,
 }
 
-/// A savepoint. A rollback to it undoes the writes with its mark or a later one.
 #[derive(Debug)]
 struct Savepoint {
     name: String,
-    mark: u32,
-    writes: BTreeMap<ShardId, u64>,
+    point: UndoPoint,
     saved: SavepointState,
 }
 
@@ -319,19 +319,6 @@ impl Transaction {
         self.hub.is_some_and(|hub| hub.is_late(shard) != reverses_commit_order())
     }
 
-    /// Forgets the remote checks of the writes with this mark or a later one.
-    fn undo_checks(&mut self, mark: u32) {
-        (self.checks, self.has_undone) = (PendingChecks::default(), true);
-        self.never_waits = false;
-        self.order.undo(mark);
-        self.preferred_order.undo(mark);
-        self.order_of_moves.undo(mark);
-        self.order_of_stream.undo(mark);
-        self.cursor_moves.undo(mark);
-        self.rekeyed.retain(|_, first| *first < mark);
-        self.saved_rows.retain(|it| it.0 < mark);
-    }
-
     /// Starts a statement and returns its new mark.
     pub fn next_mark(&mut self) -> u32 {
         self.mark += 1;
@@ -390,13 +377,6 @@ impl Transaction {
     /// Takes back one `write_on`, whose request changed no row.
     pub fn wrote_nothing_on(&mut self, shard: ShardId) {
         self.writes.entry(shard).and_modify(|count| *count = count.saturating_sub(1));
-    }
-
-    /// Forgets the writes since `write_counts`, which must have been undone.
-    pub fn restore_write_counts(&mut self, counts: &BTreeMap<ShardId, u64>) {
-        for (shard, count) in &mut self.writes {
-            *count = counts.get(shard).copied().unwrap_or(0);
-        }
     }
 
     /// Returns true if the commit on a shard stores rows or notifications.
@@ -504,9 +484,8 @@ impl Transaction {
                 format!("a transaction can have at most {SAVEPOINTS_MAX} savepoints"),
             ));
         }
-        let mark = self.next_mark();
-        let writes = self.writes.clone();
-        self.savepoints.push(Savepoint { name: name.to_owned(), mark, writes, saved });
+        let point = self.begin_attempt();
+        self.savepoints.push(Savepoint { name: name.to_owned(), point, saved });
         // Shards release only the locks that carry a later mark than the savepoint.
         self.next_mark();
         Ok(())
@@ -539,18 +518,16 @@ impl Transaction {
         shards: &Shards,
     ) -> Result<(u32, SavepointState), PgError> {
         let position = self.find(name)?;
-        let Savepoint { mark, saved, .. } = &self.savepoints[position];
-        let (mark, saved) = (*mark, saved.clone());
+        let Savepoint { point, saved, .. } = &self.savepoints[position];
+        let (mark, point, saved) = (point.mark, point.clone(), saved.clone());
         self.savepoints.truncate(position + 1);
         // A late request would undo the statements that follow.
         if let Some(undoing) = &mut self.undoing {
             let _ = undoing.await;
             self.undoing = None;
         }
-        self.undo(mark, shards).await?;
+        self.undo(point, shards).await?;
         self.failed = false;
-        self.writes.clone_from(&self.savepoints[position].writes);
-        super::routines::triggers::undo_deferred(&mut self.triggers, mark);
         Ok((mark, saved))
     }
 
@@ -558,7 +535,7 @@ impl Transaction {
     /// locks. Returns the savepoint's mark and `table_locks`, or `None` if there is no savepoint.
     pub async fn undo_last_savepoint(&mut self, shards: &Shards) -> Option<(u32, usize)> {
         let last = self.savepoints.last()?;
-        let (txn, mark, table_locks) = (self.id, last.mark, last.saved.table_locks);
+        let (txn, mark, table_locks) = (self.id, last.point.mark, last.saved.table_locks);
         let clients = self.clients(shards).unwrap_or_default();
         let mut undoing = tokio::spawn(async move {
             // ROLLBACK TO repeats the request and reports its errors.
@@ -568,22 +545,6 @@ impl Transaction {
             self.undoing = Some(undoing);
         }
         Some((mark, table_locks))
-    }
-
-    /// Undoes everything with this mark or a later one, on every shard.
-    pub async fn undo(&mut self, mark: u32, shards: &Shards) -> Result<(), PgError> {
-        self.undo_checks(mark);
-        self.undo_on_shards(mark, shards).await
-    }
-
-    /// Like `undo`, if the transaction has only taken row locks since the mark.
-    pub async fn undo_on_shards(&self, mark: u32, shards: &Shards) -> Result<(), PgError> {
-        let undone = self.clients(shards)?;
-        let undone = undone.iter().map(|client| client.rollback_to(self.id, mark));
-        for result in join_all(undone).await {
-            result?;
-        }
-        Ok(())
     }
 
     fn find(&self, name: &str) -> Result<usize, PgError> {

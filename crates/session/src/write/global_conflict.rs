@@ -134,8 +134,7 @@ impl RowWriter {
             }
         }
         // An undo releases only the locks with a later mark.
-        let transaction = session.ensure_transaction();
-        let (start, writes) = (transaction.next_mark(), transaction.write_counts().clone());
+        let start = session.ensure_transaction().begin_attempt();
         let sent = async {
             for (shard, of_shard) in new {
                 let (mut positions, mut ops) = (Vec::new(), Vec::new());
@@ -152,7 +151,6 @@ impl RowWriter {
         match sent.await {
             Err(error) if all.iter().any(|it| it.is_violated_by(&error)) => {
                 undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
-                session.ensure_transaction().restore_write_counts(&writes);
                 return Ok(None);
             }
             sent => sent?,

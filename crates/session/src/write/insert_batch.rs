@@ -69,8 +69,9 @@ pub(crate) async fn insert_together(
         Err(error) if error.is_stale => return Ok(None),
         shared => drop(shared?),
     }
-    // A rollback to this mark also releases the locks of the next one.
-    let (mark, functions) = (session.ensure_transaction().next_mark(), session.functions.clone());
+    // A rollback to this point also releases the locks of the next mark.
+    let (start, functions) =
+        (session.ensure_transaction().begin_attempt(), session.functions.clone());
     let current_values = functions.current_values();
     functions.effects.begin(functions.effects.end());
     // A wait while later statements hold their locks could close a cycle that their order avoids.
@@ -88,7 +89,7 @@ pub(crate) async fn insert_together(
         Ok(None) | Err(_) => {
             functions.effects.set_spare(functions.effects.end());
             functions.restore_current_values(current_values);
-            undo_from(&session.gateway, session.transaction.as_mut(), mark).await.map(|()| None)
+            undo_from(&session.gateway, session.transaction.as_mut(), start).await.map(|()| None)
         }
     }
 }

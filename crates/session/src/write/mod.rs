@@ -96,7 +96,7 @@ use super::{
     plans::plan::WritePlan,
     retry::rekey::ChangedRows,
     session::{Session, shared::Gateway},
-    transaction::{Transaction, constraints::deferred},
+    transaction::{Transaction, UndoPoint, constraints::deferred},
 };
 
 /// Maximum number of retries after concurrent row changes, before the statement fails with 40001.
@@ -159,7 +159,7 @@ pub(crate) async fn run_write(
     )?;
     run.autocommit = autocommit;
     let subqueries = open_returning(&session.environment(), write.returning()).await?;
-    let start = session.transaction.as_ref().map_or(0, |it| it.mark + 1);
+    let start = session.transaction.as_ref().map(Transaction::undo_point).unwrap_or_default();
     let written = attempts(session, plan, &run).await?;
     if let Some(row) = unlocked {
         Box::pin(row.check(&session.gateway, table.storing(&row.key), written.affected > 0))
@@ -282,7 +282,8 @@ async fn attempts(
     let (n_notifications, mut changes) = (run.outbox.len(), ChangedRows::default());
     for _ in 0..RETRIES_MAX {
         run.outbox.truncate(n_notifications);
-        let start = session.transaction.as_mut().map_or(0, |it| it.next_mark());
+        let start =
+            session.transaction.as_mut().map(Transaction::begin_attempt).unwrap_or_default();
         match checked_attempt(session, plan, run).await {
             Ok(Attempt::Done(written)) => return Ok(written),
             Ok(Attempt::Retry) => {
@@ -323,13 +324,10 @@ pub(crate) fn concurrent_update() -> PgError {
 pub(crate) async fn undo_from(
     gateway: &Gateway,
     transaction: Option<&mut Transaction>,
-    start: u32,
+    start: UndoPoint,
 ) -> Result<(), PgError> {
     match transaction {
-        Some(transaction) => {
-            super::routines::triggers::undo_deferred(&mut transaction.triggers, start);
-            transaction.undo(start, &gateway.shards).await
-        }
+        Some(transaction) => transaction.undo(start, &gateway.shards).await,
         None => Ok(()),
     }
 }

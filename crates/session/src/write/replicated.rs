@@ -38,7 +38,7 @@ pub(crate) async fn write_rows(
     writes: RowWrites,
 ) -> Result<bool, PgError> {
     let RowWrites { deletes, updates, assigned, inserts, replaced } = writes;
-    let start = session.ensure_transaction().next_mark();
+    let start = session.ensure_transaction().begin_attempt();
     let run = unbound_run(session, &session.catalog(), table);
     // A publication of this table sends both halves as an update.
     let replacing = WriteRun {
