@@ -159,8 +159,7 @@ pub(crate) async fn run_write(
     )?;
     run.autocommit = autocommit;
     let subqueries = open_returning(&session.environment(), write.returning()).await?;
-    let start = session.transaction.as_ref().map(Transaction::undo_point).unwrap_or_default();
-    let written = attempts(session, plan, &run).await?;
+    let (written, start) = attempts(session, plan, &run).await?;
     if let Some(row) = unlocked {
         Box::pin(row.check(&session.gateway, table.storing(&row.key), written.affected > 0))
             .await?;
@@ -267,15 +266,17 @@ fn descriptor_for(
     session_checks::with_session_values(table, eval)
 }
 
-/// Retries the statement until no row changes concurrently.
+/// Retries the statement until no row changes concurrently. Also returns the point before the last
+/// attempt.
 async fn attempts(
     session: &mut Session,
     plan: &WritePlan,
     run: &WriteRun,
-) -> Result<Written, PgError> {
+) -> Result<(Written, UndoPoint), PgError> {
     if let Some(command) = session.command.running.clone() {
+        let start = session.transaction.as_ref().map(Transaction::undo_point).unwrap_or_default();
         return match checked_attempt(session, plan, run).await? {
-            Attempt::Done(written) => Ok(written),
+            Attempt::Done(written) => Ok((written, start)),
             Attempt::Retry => Err(command.retry()),
         };
     }
@@ -285,7 +286,7 @@ async fn attempts(
         let start =
             session.transaction.as_mut().map(Transaction::begin_attempt).unwrap_or_default();
         match checked_attempt(session, plan, run).await {
-            Ok(Attempt::Done(written)) => return Ok(written),
+            Ok(Attempt::Done(written)) => return Ok((written, start)),
             Ok(Attempt::Retry) => {
                 undo_from(&session.gateway, session.transaction.as_mut(), start).await?;
                 changes.count(session, &[plan.bound.table().descriptor.oid].into()).await?;
