@@ -88,17 +88,16 @@ impl Ddl<'_> {
     /// Gives one table the values that were renamed or added since an earlier version.
     pub(crate) fn follow_labels_in(&mut self, oid: Oid, before: &Catalog) -> Result<(), PlanError> {
         let types = self.catalog.types.clone();
-        let changes = before.types.changes(&types);
-        let enums = Vec::from_iter(changes.filter_map(|(_, old, new)| {
-            match (&old?.definition, &new?.definition) {
-                (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) => {
-                    Some((new?.sql_type().ty, earlier, values))
-                }
-                _ => None,
-            }
-        }));
-        let mut renamed = Vec::new();
-        for &(ty, earlier, values) in &enums {
+        let (mut renamed, mut has_enums) = (Vec::new(), false);
+        for (_, old, new) in before.types.changes(&types) {
+            let (Some(old), Some(new)) = (old, new) else { continue };
+            let (TypeDefinition::Enum(earlier), TypeDefinition::Enum(values)) =
+                (&old.definition, &new.definition)
+            else {
+                continue;
+            };
+            let ty = new.sql_type().ty;
+            has_enums = true;
             for old in earlier.iter().filter(|it| values.binary_search(it).is_err()) {
                 if let Some(new) = values.iter().find(|it| place(it) == place(old)) {
                     renamed.push(RenamedValue { ty, old, new });
@@ -109,7 +108,7 @@ impl Ddl<'_> {
             renamed.iter().try_for_each(|it| self.replace_value_in(oid, it))?;
             self.follow_labels_in_bounds(oid, &renamed)?;
         }
-        if enums.is_empty() { Ok(()) } else { self.follow_enum_calls_in(oid) }
+        if has_enums { self.follow_enum_calls_in(oid) } else { Ok(()) }
     }
 
     /// Derives the bounds of a partition whose ancestors and siblings may not have followed yet.
@@ -121,7 +120,7 @@ impl Ddl<'_> {
         let (table, mut followed) = (self.table_by_oid(oid)?, self.catalog.clone());
         for member in self.catalog.ancestors(&table).into_iter().chain([&table]) {
             // Only the bounds of a default partition depend on its siblings.
-            let is_default = matches!(member.lineage.bound, Some(BoundClause::Default));
+            let is_default = member.lineage.bound.as_ref().is_some_and(BoundClause::is_default);
             let parent = self.catalog.parents(member).filter(|_| is_default);
             let siblings = parent.flat_map(|it| self.catalog.children(it.descriptor.oid));
             for relative in siblings.chain([member]) {
