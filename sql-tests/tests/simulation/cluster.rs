@@ -94,7 +94,7 @@ pub async fn separate_leaders(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Returns an unused shard key of a table that belongs to a shard.
+/// Returns the first shard key from 100 that belongs to a shard.
 pub async fn new_tenant_on(client: &mut Client, table: &str, shard: ShardId) -> Result<i64> {
     let locate =
         |tenant| format!("SELECT shard_id FROM cortex.locate_tenant('{table}', '{tenant}')");

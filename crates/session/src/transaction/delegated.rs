@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use cortex_shard_api::{Oid, ShardId, StorageId, TxnId};
 use serde::{Deserialize, Serialize};
 
-use super::{Block, ConstraintModes, Transaction};
+use super::{Block, ConstraintModes, Savepoint, Transaction};
 
 /// What a delegate must know besides the ID, the mark and the start time.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +47,16 @@ impl ReturnedTransaction {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PassedSavepoint {
     mark: u32,
+    /// The delegate's writes before the savepoint.
+    n_writes: u64,
+}
+
+/// What a transaction had written before the last delegate returned it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BeforeReturn {
+    shard: ShardId,
+    n_writes: u64,
+    last_written: Option<ShardId>,
 }
 
 impl Transaction {
@@ -54,12 +64,19 @@ impl Transaction {
     pub(crate) fn pass_savepoint(&mut self) -> PassedSavepoint {
         let mark = self.next_mark();
         self.next_mark();
-        PassedSavepoint { mark }
+        PassedSavepoint { mark, n_writes: self.n_writes() }
     }
 
     /// Moves the newest savepoint before the later statements that a delegate has already run.
     pub(crate) fn backdate_savepoint(&mut self, passed: PassedSavepoint) {
-        self.savepoints.last_mut().into_iter().for_each(|it| it.point.mark = passed.mark);
+        let Some(Savepoint { point, .. }) = self.savepoints.last_mut() else { return };
+        point.mark = passed.mark;
+        if let Some(before) = self.before_return {
+            point.writes.insert(before.shard, before.n_writes + passed.n_writes);
+            if passed.n_writes == 0 {
+                point.last_written = before.last_written;
+            }
+        }
     }
 
     pub(crate) fn lend_to(&self, shard: ShardId) -> LentTransaction {
@@ -112,7 +129,7 @@ impl Transaction {
         let storages = |all: &BTreeSet<(ShardId, StorageId)>| all.iter().map(|it| it.1).collect();
         ReturnedTransaction {
             mark: self.mark,
-            n_writes: self.writes.values().sum(),
+            n_writes: self.n_writes(),
             has_undone: self.has_undone,
             put_off: self.put_off.clone(),
             updated: storages(&self.updated_on),
@@ -123,6 +140,9 @@ impl Transaction {
     /// `is_open` is false if the shard no longer knows the transaction.
     pub(crate) fn take_back(&mut self, shard: ShardId, is_open: bool, it: ReturnedTransaction) {
         self.mark = self.mark.max(it.mark);
+        let n_writes = self.writes.get(&shard).copied().unwrap_or(0);
+        self.before_return =
+            Some(BeforeReturn { shard, n_writes, last_written: self.last_written });
         if !is_open {
             self.touched.remove(&shard);
             return;

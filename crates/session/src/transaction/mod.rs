@@ -51,7 +51,7 @@ use futures::future::join_all;
 use tokio::task::JoinHandle;
 
 pub(crate) use self::undo::UndoPoint;
-use self::{exported::Snapshot, serializable::Footprint};
+use self::{delegated::BeforeReturn, exported::Snapshot, serializable::Footprint};
 use super::settings::Mark;
 use crate::{
     catalog::{CatalogSavepoint, temporary::TemporarySavepoint},
@@ -113,6 +113,8 @@ pub(crate) struct Transaction {
     pub footprint: Option<Arc<Footprint>>,
     /// The last shard on which it wrote rows, other than temporary ones.
     last_written: Option<ShardId>,
+    /// The base for the savepoints that a delegate has passed.
+    before_return: Option<BeforeReturn>,
     /// The shards and tables in which it updated rows.
     updated_on: BTreeSet<(ShardId, StorageId)>,
     /// The shards and tables in which it deleted rows.
@@ -232,6 +234,7 @@ impl Transaction {
             snapshot: None,
             footprint: None,
             last_written: None,
+            before_return: None,
             updated_on: BTreeSet::new(),
             deleted_on: BTreeSet::new(),
             carrier: None,
@@ -419,13 +422,13 @@ impl Transaction {
         otherwise: impl FnOnce() -> ShardId,
     ) -> ShardId {
         let touched = self.touched.iter().copied().find(|it| *it != ShardId::TEMPORARY);
-        let written = self
-            .touched
-            .iter()
-            .copied()
-            .filter(|it| *it != ShardId::TEMPORARY && self.has_writes_on(*it))
-            .filter(|_| has_ddl || self.hub.is_some());
-        let last = written.max_by_key(|shard| (self.is_late(*shard), self.migration_stage(*shard)));
+        let written = self.written_shards().into_iter().filter(|it| *it != ShardId::TEMPORARY);
+        let has_stages = has_ddl || self.hub.is_some();
+        // The request to `last_written` may have changed no row.
+        let last = written.max_by_key(|&shard| {
+            let stage = has_stages.then(|| (self.is_late(shard), self.migration_stage(shard)));
+            (stage, Some(shard) == self.last_written)
+        });
         let shard = last.or(self.last_written).or(touched).unwrap_or_else(otherwise);
         self.touch(shard);
         *self.carrier.insert(shard)

@@ -15,8 +15,8 @@ use crate::{cross_shard::PendingChecks, routines::triggers::undo_deferred};
 pub(crate) struct UndoPoint {
     /// The first mark that is undone.
     pub(super) mark: u32,
-    writes: BTreeMap<ShardId, u64>,
-    last_written: Option<ShardId>,
+    pub(super) writes: BTreeMap<ShardId, u64>,
+    pub(super) last_written: Option<ShardId>,
 }
 
 impl Transaction {
