@@ -180,6 +180,7 @@ mod reference_copies;
 
 mod release;
 mod sequence_keys;
+mod table_versions;
 
 #[cfg(test)]
 mod tests;

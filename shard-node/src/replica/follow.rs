@@ -410,6 +410,10 @@ async fn keep_indexes(replica: &Shard, leader: &dyn ShardClient, due: &Notify) -
 async fn copy_indexes(replica: &Shard, leader: &dyn ShardClient) {
     let Ok(indexes) = leader.vector_indexes().await else { return };
     for (table, position) in indexes {
+        // A leader that serves no search keeps the descriptor of a change that was rolled back.
+        if replica.core.vectors.has_discarded(&table, position) {
+            continue;
+        }
         // An index whose table has not arrived yet is retried later.
         if let Err(error) = replica.vector_index(table, position).await {
             tracing::debug!(

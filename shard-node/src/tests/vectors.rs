@@ -607,6 +607,81 @@ async fn rows_of_a_newer_table_version_wait_for_its_descriptor() {
     assert!(check(&shard, RequestContext::default(), &new, &model, &mut rng).await);
 }
 
+/// Returns a later version of a table, which has added a column with this default.
+fn altered(
+    old: &TableDescriptor,
+    version: u32,
+    added: Option<(SqlType, Datum)>,
+) -> Arc<TableDescriptor> {
+    let mut new = TableDescriptor { version, ..old.clone() };
+    new.columns.extend(added.map(|(ty, missing)| ColumnDescriptor {
+        added_in: version,
+        missing,
+        ..column("w", ty, false)
+    }));
+    Arc::new(new)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schema_change_that_was_rolled_back_leaves_no_trace() {
+    let old = Arc::new(vectors(100, VectorMetric::L2));
+    let committed = altered(&old, 2, Some((SqlType::Int4, Datum::Int4(1))));
+    let rolled_back = [
+        altered(&old, 2, Some((SqlType::Int4, Datum::Int4(99)))),
+        altered(&old, 2, Some((SqlType::Text, Datum::Null))),
+        altered(&old, 2, None),
+        altered(&old, 3, Some((SqlType::Int4, Datum::Int4(1)))),
+    ];
+    let ScalarExpr::Call { function, mut args, ty } = below_50() else { panic!("a call") };
+    args[0] = ScalarExpr::Column { position: 3, ty: TypeMod::plain(SqlType::Int4) };
+    let added_below_50 = ScalarExpr::Call { function, args, ty };
+    for rolled_back in rolled_back {
+        let directory = tempfile::tempdir().expect("a directory");
+        let shard = open(directory.path(), StorageKind::Memory);
+        let (mut rng, mut model, auto) =
+            (StdRng::seed_from_u64(19), Model::new(), RequestContext::default);
+        load(&shard, &old, &mut model, 0..100).await;
+        ready(&shard, &rolled_back).await;
+        // This row is the only one that does not pass the filter.
+        let vector = random_vector(&mut rng);
+        let mut row = row_of(100, &(5, Some(vector.clone())));
+        row.push(Datum::Int4(60));
+        write(&shard, auto(), &committed, insert(vec![row])).await.expect("a row");
+        until("the new row", async || shard.core.vectors.n_changed() == 0).await;
+
+        let query = query(&vector, 5);
+        for is_rebuilt in [false, true] {
+            let asked = search(Some(added_below_50.clone()), vec![query.clone()]);
+            let rows = &nearest(&shard, auto(), &committed, asked).await.expect("rows")[0];
+            assert_eq!(found(&committed, rows), expected(&model, Distance::L2, &query, |_| true));
+            assert!(!is_rebuilt || rows.statistics.strategy != "all rows", "the index is unused");
+            ready(&shard, &committed).await;
+        }
+        let vectors = &shard.core.vectors;
+        assert!(vectors.has_discarded(&rolled_back, 0), "a follower would copy it again");
+        assert!(!vectors.has_discarded(&committed, 0) && !vectors.has_discarded(&old, 0));
+        model.insert(100, (5, Some(vector)));
+        assert!(check(&shard, auto(), &committed, &model, &mut rng).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn committed_schema_changes_keep_the_index() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let shard = open(directory.path(), StorageKind::Memory);
+    let old = Arc::new(vectors(100, VectorMetric::L2));
+    let added = altered(&old, 2, Some((SqlType::Varchar, Datum::Text("a".into()))));
+    let mut retyped = TableDescriptor::clone(&altered(&added, 3, None));
+    retyped.columns[3].ty = TypeMod::plain(SqlType::Text);
+    let mut dropped = TableDescriptor { version: 4, ..retyped.clone() };
+    dropped.columns[3].dropped = true;
+    load(&shard, &old, &mut Model::new(), 0..100).await;
+    for table in [&old, &added, &Arc::new(retyped), &Arc::new(dropped), &added, &old] {
+        ready(&shard, table).await;
+        assert_eq!(shard.core.vectors.rows_linked(), 100);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_index_is_right_after_crashes() {
     let mut node = Node::new(ShardId(1));

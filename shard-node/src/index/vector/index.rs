@@ -74,6 +74,10 @@ pub(super) struct Index {
     pub spec: Arc<VectorIndexSpec>,
     /// The newest version of the table that any request has supplied.
     pub table: ArcSwap<TableDescriptor>,
+    /// A supplied descriptor that contradicts `table`, until a worker adopts it.
+    pub rival_table: ArcSwapOption<TableDescriptor>,
+    /// The descriptor that the last rival has replaced.
+    pub discarded_table: ArcSwapOption<TableDescriptor>,
     pub options: Options,
     /// The table version that stored rows were written with, if no request has supplied it yet. The
     /// index waits for that version.
@@ -120,6 +124,8 @@ impl Index {
             options: options(&spec),
             spec,
             table: ArcSwap::new(table),
+            rival_table: ArcSwapOption::empty(),
+            discarded_table: ArcSwapOption::empty(),
             table_needed: AtomicU32::new(0),
             delta: Delta::default(),
             built: ArcSwapOption::empty(),
@@ -207,21 +213,13 @@ impl Index {
         graph_error(self.shard, &error)
     }
 
-    /// Records a table version: a schema change keeps the index, and may add columns that later
-    /// rows have. Returns true if the version is new.
-    pub(super) fn learn(&self, table: &Arc<TableDescriptor>) -> bool {
-        let is_newer = table.version > self.table.load().version;
-        if is_newer {
-            self.table.store(table.clone());
-        }
-        is_newer
-    }
-
     pub(super) fn status(&self, rows_total: u64) -> Result<VectorIndexStatus, ShardError> {
-        if let Some(error) = &*self.failure.lock() {
+        let is_outdated = self.rival_table.load().is_some();
+        if let Some(error) = self.failure.lock().as_ref().filter(|_| !is_outdated) {
             return Err(error.clone());
         }
-        let Some(built) = self.replacement.load_full().or_else(|| self.built.load_full()) else {
+        let built = self.replacement.load_full().or_else(|| self.built.load_full());
+        let Some(built) = built.filter(|_| !is_outdated) else {
             return Ok(VectorIndexStatus {
                 phase: BuildPhase::Loading,
                 rows_done: self.progress.rows_done.load(Ordering::Relaxed),

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, ShardError,
+    LogIndex, ShardError, TableDescriptor,
     centroids::LISTS_STRATEGY,
     client::StoredRow,
     key::storage_prefix,
@@ -68,9 +68,13 @@ pub(super) struct Indexed {
 }
 
 impl Indexed {
-    /// Returns `None` if the reader cannot use the index: it is not ready, lags too far, or is
-    /// newer than the reader's snapshot.
-    pub(super) fn new(index: &Index, view: &ReadView) -> Result<Option<Indexed>, ShardError> {
+    /// Returns `None` if the reader cannot use the index: it is not ready, lags too far, is newer
+    /// than the reader's snapshot, or has read the rows with other columns.
+    pub(super) fn new(
+        index: &Index,
+        table: &TableDescriptor,
+        view: &ReadView,
+    ) -> Result<Option<Indexed>, ShardError> {
         *index.searched_at.lock() = Some(Instant::now());
         let Some(rows_max) = index.built.load().as_deref().map(Index::unseen_max) else {
             return Ok(None);
@@ -80,7 +84,7 @@ impl Indexed {
         let (Some(unseen), Some(built)) = (unseen, index.built.load_full()) else {
             return Ok(None);
         };
-        if view.applied() < built.since {
+        if view.applied() < built.since || !index.serves(&built, table) {
             return Ok(None);
         }
         let range = KeyRange::prefix(&storage_prefix(index.id.table));

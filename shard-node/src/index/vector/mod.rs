@@ -27,6 +27,8 @@ mod indexed;
 
 mod index;
 
+mod descriptor;
+
 mod contents;
 
 mod null_vectors;
@@ -126,7 +128,7 @@ pub(super) async fn nearest(
     let indexed = match &index {
         Some(index) => {
             await_load(shard, index).await;
-            Indexed::new(index, &view)?
+            Indexed::new(index, &search.table, &view)?
         }
         None => None,
     };

@@ -103,6 +103,15 @@ impl VectorIndexes {
         Some(index)
     }
 
+    /// True if an index has replaced this descriptor with one that contradicts it.
+    pub(crate) fn has_discarded(&self, table: &TableDescriptor, position: usize) -> bool {
+        let id = table
+            .indexes
+            .get(position)
+            .map(|it| IndexId { table: table.storage, index: it.storage });
+        id.is_some_and(|id| self.indexes.read().get(&id).is_some_and(|it| it.has_discarded(table)))
+    }
+
     /// Returns the started indexes that fit.
     pub(super) fn find(&self, fits: impl Fn(&IndexId) -> bool) -> Vec<Arc<Index>> {
         self.indexes.read().values().filter(|it| fits(&it.id)).cloned().collect()

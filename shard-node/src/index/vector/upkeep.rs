@@ -51,6 +51,7 @@ impl Index {
     pub(super) fn work(self: &Arc<Index>, core: &Core) {
         let begun = Instant::now();
         while begun.elapsed() < TURN {
+            self.adopt_rival(core);
             if self.is_stopping(core) || self.failure.lock().is_some() {
                 return;
             }

@@ -42,6 +42,7 @@ use super::{
     columns::{Columns, Held},
     numbers::{self, NumberSet},
 };
+use crate::table_versions::have_same_values;
 
 /// Together they take at most 4 bytes for each row.
 const FILTERS_KEPT: usize = 32;
@@ -88,16 +89,6 @@ pub(super) struct RecentFilters(Mutex<VecDeque<Compiled>>);
 /// An encoded condition, the columns of its table, and the result of compiling both.
 type Compiled = (Vec<u8>, Vec<ColumnDescriptor>, Arc<Filter>);
 
-/// Compares the columns themselves. The table version is not enough, because it is reused after a
-/// rollback.
-fn are_same(left: &[ColumnDescriptor], right: &[ColumnDescriptor]) -> bool {
-    let is_same = |(left, right): (&ColumnDescriptor, &ColumnDescriptor)| {
-        (left.ty, left.dropped) == (right.ty, right.dropped)
-            && left.missing.is_identical(&right.missing)
-    };
-    left.len() == right.len() && left.iter().zip(right).all(is_same)
-}
-
 impl RecentFilters {
     pub fn memory_bytes(&self) -> usize {
         self.0.lock().iter().map(|it| size_of_val(&it.2.known.lock()[..])).sum()
@@ -115,7 +106,8 @@ impl RecentFilters {
             return Arc::new(Filter::new(&settled, table));
         };
         let mut kept = self.0.lock();
-        let at = kept.iter().position(|it| it.0 == encoded && are_same(&it.1, &table.columns));
+        let at =
+            kept.iter().position(|it| it.0 == encoded && have_same_values(&it.1, &table.columns));
         if let Some(found) = at.and_then(|at| kept.remove(at)) {
             kept.push_front(found);
             return kept[0].2.clone();
