@@ -15,8 +15,9 @@ use std::{
 
 use bytes::Bytes;
 use cortex_shard_api::{
-    LogIndex, ShardError, SqlType, StorageId, TableDescriptor,
+    LogIndex, ShardError, StorageId, TableDescriptor,
     client::StorageStats,
+    descriptor::ColumnDescriptor,
     key::{is_owned, storage_prefix},
     row::apart::SkippedColumns,
     statistics::{SampleRequest, TableSample},
@@ -32,6 +33,7 @@ use crate::{
     expiry::has_expired,
     now_micros,
     storage::{KeyRange, Keyspace, StorageError, storage_error},
+    table_versions::have_same_values,
     txn::snapshot::{ReadView, version_and_row},
 };
 
@@ -83,7 +85,7 @@ pub(crate) struct Samples {
 
 struct Cached {
     sample: TableSample,
-    types: Vec<Option<SqlType>>,
+    columns: Vec<ColumnDescriptor>,
     /// The stored rows and the placement epoch when the sample was read.
     n_stored: u64,
     epoch: u64,
@@ -159,10 +161,6 @@ struct Sampled<'a> {
 }
 
 impl<'a> Sampler<'a> {
-    fn types(&self) -> Vec<Option<SqlType>> {
-        self.table.columns.iter().map(|it| (!it.dropped).then_some(it.ty.ty)).collect()
-    }
-
     fn failed(&self, error: StorageError) -> ShardError {
         storage_error(self.core.id, error)
     }
@@ -173,7 +171,7 @@ impl<'a> Sampler<'a> {
 
     fn is_current(&self, cached: &Cached) -> Result<bool, ShardError> {
         let (before, now) = (cached.n_stored, self.stored.rows);
-        if cached.types != self.types()
+        if !have_same_values(&cached.columns, &self.table.columns)
             || cached.epoch != self.table.epoch()
             || before.max(now) > 2 * before.min(now)
         {
@@ -220,7 +218,7 @@ impl<'a> Sampler<'a> {
         Ok(Cached {
             size: sample.size() + key_bytes,
             sample,
-            types: self.types(),
+            columns: self.table.columns.clone(),
             n_stored: self.stored.rows,
             epoch: self.table.epoch(),
             witnesses,
