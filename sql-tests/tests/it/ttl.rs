@@ -102,6 +102,30 @@ fn space_comes_back_also_after_a_crash() -> Result<()> {
     )
 }
 
+/// Reading `cortex.ttl` sends the tables to the shards.
+#[test]
+fn rows_are_not_swept_with_a_definition_that_was_rolled_back() -> Result<()> {
+    let server = CortexServer::start(2)?;
+    let mut client = server.connect()?;
+    create(&mut client)?;
+    client.simple("BEGIN")?;
+    for (table, _) in TABLES {
+        client.simple(&format!("DROP INDEX {table}_v_idx"))?;
+    }
+    client.simple("CREATE TABLE new (id int, until timestamptz) WITH (ttl = 'until')")?;
+    let reported = "SELECT count(DISTINCT table_name), count(DISTINCT table_name) FILTER (WHERE rows_swept = 0)
+                    FROM cortex.ttl";
+    ensure!(value(&mut client, reported)? == "5 4");
+    client.simple("ROLLBACK")?;
+    fill(&mut client, 0)?;
+    wait_for_space(&mut client, ROWS / 2)?;
+    for (table, _) in TABLES {
+        let found = value(&mut client, &format!("SELECT * FROM {table} WHERE v IN (2, 3, 4)"))?;
+        ensure!(found == "4 4 ", "{table}: {found}");
+    }
+    Ok(())
+}
+
 /// A schema change that waited for the table uses the time after the wait, so rows that expired
 /// meanwhile are invisible.
 #[test]

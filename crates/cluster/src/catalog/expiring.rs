@@ -3,7 +3,7 @@
 //! A shard deletes expired rows automatically, but has no catalog. Gateways send the list with each
 //! new catalog version. They also send it periodically, because a restarted shard has forgotten it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use cortex_catalog::{Catalog, links::Link};
 use cortex_shard_api::{
@@ -24,7 +24,7 @@ const SEND_PAUSE: Duration = Duration::from_millis(200);
 pub struct Expiring {
     pub table: Arc<TableDescriptor>,
     pub shard: ShardId,
-    /// `None` if the shard did not answer.
+    /// `None` if the shard did not answer, or if the TTL is not committed.
     pub status: Option<ExpiryStatus>,
 }
 
@@ -45,16 +45,22 @@ async fn ask_shard(
     shard: ShardId,
     tables: Vec<Arc<TableDescriptor>>,
 ) -> Vec<Expiring> {
-    let mut answers = Vec::with_capacity(tables.len());
-    for part in tables.chunks(EXPIRING_TABLES_MAX) {
+    // The caller's definitions may be rolled back, and the shard would go on deleting with them.
+    let catalog = store.current();
+    let committed = tables.iter().filter_map(|it| Some(&catalog.tables.get(&it.oid)?.descriptor));
+    let committed = committed.filter(|it| it.ttl.is_some() && it.written_shards().contains(&shard));
+    let (committed, mut statuses) = (Vec::from_iter(committed.cloned()), HashMap::new());
+    for part in committed.chunks(EXPIRING_TABLES_MAX) {
         let answer = async { store.shard(shard).ok()?.expiry(part.to_vec()).await.ok() };
         let answer = tokio::time::timeout(ANSWER_WAIT, answer).await.ok().flatten();
-        for (n, table) in part.iter().enumerate() {
-            let status = answer.as_ref().and_then(|all| all.get(n).copied());
-            answers.push(Expiring { table: table.clone(), shard, status });
-        }
+        statuses.extend(part.iter().map(|it| it.oid).zip(answer.unwrap_or_default()));
     }
-    answers
+    let row = |table: Arc<TableDescriptor>| Expiring {
+        status: statuses.remove(&table.oid),
+        table,
+        shard,
+    };
+    tables.into_iter().map(row).collect()
 }
 
 /// Starts a task that sends the TTL tables to the shards until the store is dropped.
