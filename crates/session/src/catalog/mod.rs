@@ -14,6 +14,8 @@ mod in_use;
 
 mod retain;
 
+mod counter_copies;
+
 mod work;
 
 pub use cortex_cluster::catalog::{

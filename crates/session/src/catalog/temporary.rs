@@ -36,7 +36,10 @@ use cortex_shard_api::{Oid, ShardId, StorageId, advisory::AdvisoryLock};
 use cortex_sql_parser::ddl::ConversionStep;
 use parking_lot::Mutex;
 
-use super::{DdlContext, DdlOutcome, temporary_uses::used_object, transaction::notices_of, work};
+use super::{
+    DdlContext, DdlOutcome, counter_copies::with_own_counter, temporary_uses::used_object,
+    transaction::notices_of, work,
+};
 use crate::session::functions::SessionHandle;
 
 /// An immutable snapshot of the objects. It is cheap to retain, because a change creates a new one.
@@ -230,7 +233,14 @@ impl TemporaryObjects {
         let before = Arc::new(objects.over(&below));
         let plan = plan::plan(command, &before, &context.environment)?;
         super::in_use::refuse_in_use(command, &before, &plan, &context)?;
-        let changed = objects.changed_by(&plan, command).based_on(&below);
+        let mut changed = objects.changed_by(&plan, command).based_on(&below);
+        for (oid, new) in &mut changed.sequences {
+            if let Some(old) = objects.sequences.get(oid)
+                && let Some((copy, _)) = with_own_counter(&self.store, &below.ids, old, new).await?
+            {
+                *new = Arc::new(copy);
+            }
+        }
         self.fresh.extend(changed.storages());
         for item in &plan.work {
             self.run(item, &plan.catalog, &context).await?;

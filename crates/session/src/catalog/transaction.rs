@@ -67,6 +67,7 @@ use cortex_shard_api::{
 use futures::future::try_join_all;
 
 use super::{
+    counter_copies::CounterCopies,
     in_use::refuse_in_use,
     retain::retain_tables,
     temporary::{TemporaryObjects, TemporarySavepoint, is_temporary_work},
@@ -181,6 +182,7 @@ pub struct CatalogTransaction {
     new_values: Vec<(u32, String)>,
     /// Other entries of the meta shard that the publication writes.
     together: Vec<MetaWrite>,
+    counters: CounterCopies,
 }
 
 /// Maximum number of times that a command is replanned after concurrent schema changes. Each
@@ -213,6 +215,7 @@ impl CatalogTransaction {
             publishing: None,
             new_values: Vec::new(),
             together: Vec::new(),
+            counters: CounterCopies::default(),
         })
     }
 
@@ -384,6 +387,7 @@ impl CatalogTransaction {
         let (mut plan, mut shared, objects) = self.plan(command, temporary, &context).await?;
         refuse_in_use(command, &temporary.over(self.current.clone()), &plan, &context)?;
         super::temporary_uses::refuse_used(&self.store, &self.current, &plan, &context).await?;
+        self.counters.make(&self.store, &self.current, &mut shared).await?;
         let [_, added] = self.current.changed_storages(&shared);
         self.fresh.extend(added);
         work::expect_new_tables(&self.current, &shared, &self.store).await?;
@@ -500,6 +504,7 @@ impl CatalogTransaction {
         self.publishing = Some(self.store.lock_ddl(None).await?);
         self.put_on(self.store.current())?;
         check()?;
+        self.counters.settle(&self.store, &self.base, &mut self.current).await?;
         work::check_narrowed_sequences(&self.store, &self.base, &self.current).await?;
         // Under the DDL lock, no other transaction can remove the same records.
         if !self.base.dropped.is_same(&self.current.dropped) {

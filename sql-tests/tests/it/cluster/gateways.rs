@@ -46,6 +46,15 @@ fn a_change_in_one_gateway_is_there_in_the_other() -> Result<()> {
     two.simple("SELECT nextval('s') FROM generate_series(1, 15)")?;
     ensure!(one.simple("COMMIT").err().is_some_and(|error| error.code() == Some("22023")));
     ensure!(crate::locks::value(&mut two, "SELECT nextval('s')")? == "18");
+    // A new cycle shares the counter, so that no value is given out twice.
+    one.simple("BEGIN; ALTER SEQUENCE s MAXVALUE 100 CYCLE")?;
+    ensure!(crate::locks::value(&mut one, "SELECT nextval('s')")? == "19");
+    ensure!(crate::locks::value(&mut two, "SELECT nextval('s')")? == "20");
+    // The copy for a reversal is dropped unless the transaction uses it.
+    one.simple("ALTER SEQUENCE s INCREMENT -1")?;
+    ensure!(crate::locks::value(&mut two, "SELECT nextval('s')")? == "21");
+    one.simple("COMMIT")?;
+    ensure!(crate::locks::value(&mut two, "SELECT nextval('s')")? == "20");
     ensure!(two.simple("SELECT one FROM v")?.rows.len() == 1);
     two.simple("CREATE TABLE other.t (a int)")?;
     ensure!(one.simple("SELECT * FROM other.t")?.rows.is_empty());
